@@ -11,6 +11,7 @@ mod dial;
 mod digest;
 mod faults;
 mod firewall;
+mod layout_2;
 mod links;
 mod load;
 mod log;

@@ -29,6 +29,7 @@ use crate::authenticator::RulesOnly;
 use crate::clock::SimulatedClock;
 use crate::digest::Digested;
 use crate::firewall::Firewall;
+use crate::layout_2;
 use crate::load::{
     ORDERS, Pools, Upstream, Warehouse, configure_commands, configure_tenants, configure_wills,
 };
@@ -73,8 +74,6 @@ pub struct Setup {
     pub replication_factor: usize,
     /// Clients need a tenant. Those of a `Load` have none.
     pub has_tenants: bool,
-    /// The node writes its checkpoints as version 0.1.0 did.
-    pub keeps_layout_2: bool,
 }
 
 impl Setup {
@@ -92,7 +91,6 @@ impl Setup {
             down_after: options.down_after,
             replication_factor: 3,
             has_tenants: false,
-            keeps_layout_2: options.faults.keeps_layout_2,
         }
     }
 }
@@ -232,6 +230,12 @@ impl Machine {
         SurvivingDisk::open_on(&files, Path::new(DATA_DIR), options)?
             .recover(&[])
             .map(drop)
+    }
+
+    /// Stores the bodies as layout 2 did, while the node is not running. Returns their number.
+    pub(crate) fn revert_to_layout_2(&self) -> anyhow::Result<usize> {
+        let files = Files::Simulated(self.disk.lock().clone());
+        layout_2::revert(&files, Path::new(DATA_DIR))
     }
 
     pub(crate) fn damage(&self, damage: Damage) {
@@ -420,10 +424,7 @@ impl Machine {
                 replace_after: self.options.replace_after,
                 ..PeerConfig::new(Arc::new(self.net()), &own)
             }),
-            faults: cluster::FaultInjection {
-                keeps_layout_2: setup.keeps_layout_2,
-                ..self.options.faults
-            },
+            faults: self.options.faults,
             zone: setup.zone.to_owned(),
             // Small, so that segments fill up and are compacted.
             segment_bytes: 4 << 10,

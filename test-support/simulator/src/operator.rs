@@ -38,7 +38,7 @@ const STREAMS: [Stream; 3] = [("one/new", 1, V5), ("two/new", 2, V5), ("two/old"
 /// A procedure of the manual.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Procedure {
-    /// Restarts each node without `keeps_layout_2`. Then nodes lose power while they migrate.
+    /// Restarts each node with data of layout 2. Then nodes lose power while they migrate.
     Upgrade,
     /// Starts nodes until there are this many.
     Grow(usize),
@@ -292,9 +292,10 @@ impl Operator {
         let (world, nodes) = (self.world.clone(), self.world.installed());
         for &node in &nodes {
             self.settle().await?;
-            world.configure(node, |setup| setup.keeps_layout_2 = false);
             world.fault(Fault::Crash(node));
             self.pause(100..500).await;
+            let bodies = world.revert_to_layout_2(node)?;
+            ensure!(bodies > 0, "node {node} has nothing to migrate");
             world.fault(Fault::Restart(node));
         }
         for &node in nodes.iter().cycle().take(2 * nodes.len()) {

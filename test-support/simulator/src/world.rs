@@ -166,6 +166,12 @@ impl World {
         self.machines[node - 1].recover()
     }
 
+    /// Gives a node that is not running data of layout 2. Returns the number of its bodies.
+    pub(crate) fn revert_to_layout_2(&self, node: usize) -> Result<usize> {
+        self.note(format_args!("RevertToLayout2({node})"));
+        self.machines[node - 1].revert_to_layout_2()
+    }
+
     /// Runs an operator's command on a node. An error: the node stopped before it was done.
     pub async fn command<T, F>(
         &self,

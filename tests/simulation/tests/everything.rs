@@ -163,7 +163,6 @@ fn plain(seed: u64) -> Options {
 fn power_failures_during_the_migration_lose_nothing() {
     for_seeds("power_failures_during_the_migration_lose_nothing", |seed| {
         let mut options = spilling(seed);
-        options.faults.keeps_layout_2 = true;
         options.features = Features {
             backlog: true,
             ..Features::default()

@@ -1,13 +1,8 @@
 //! The versions of the cluster protocol that the code tells apart, named after what they add.
 //! `docs/operation/upgrades.md` lists all versions.
 
-/// Message bodies in segment files, which is layout 3 of the data directory.
-pub const SEGMENTS: u32 = 4;
 /// Route patterns (wildcard filters that stand for many routes) can be replaced and removed.
 pub const PATTERN_RETIREMENT: u32 = 5;
-/// A checkpoint's short records are stored in sorted files (runs), which is layout 4 of the data
-/// directory.
-pub const RUNS: u32 = 6;
 /// A will can wait for its client to return, also with a clean session.
 pub const WILL_GRACE: u32 = 9;
 /// The meta group checks a tenant's quota of streams.
@@ -21,6 +16,10 @@ pub const FENCES: u32 = 9;
 pub const DEFAULT_EXPIRY_MARK: u32 = 9;
 /// A cluster can wait for a restore, and records its backups. These have wills and offsets.
 pub const RESTORES: u32 = 9;
+/// Each question to a peer has a message of its own.
+pub const OWN_QUESTIONS: u32 = 10;
+/// A repeated cancellation renews its bar.
+pub const RENEWED_BARS: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -14,19 +14,10 @@ pub use transfer::{RecoveryDir, export};
 use crate::files::{Lock, Mount, failed};
 use crate::{DiskMeter, Files, StorageError};
 
-/// The later layouts of the data directory, named after what they add.
-#[derive(Clone, Copy, Debug)]
-pub enum Layout {
-    /// Message bodies and long records in segment files.
-    Segments = 3,
-    /// Short records in sorted runs.
-    Runs = 4,
-}
-
-/// The latest layout of the data directory.
-pub const LAYOUT: u64 = Layout::Runs as u64;
-/// The layout with message bodies in the state store. A directory has it until its cluster's
-/// protocol is raised, so that a node can go back to an older version.
+/// The layout of the data directory. Each write of the identity records it, and a start writes the
+/// identity before any data. So versions without this layout refuse the directory from then on.
+pub const LAYOUT: u64 = 4;
+/// The earliest layout that can be opened.
 const FIRST_LAYOUT: u64 = 2;
 /// The directories of the Raft log, the state store and the segment files.
 const PARTS: [&str; 3] = ["log", "state", "segments"];
@@ -45,8 +36,6 @@ pub struct DataDir {
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The layout of the data directory.
-    pub layout: u64,
     /// A random number, drawn for an empty data directory.
     pub node_id: u64,
     /// The node's cluster. Absent until the node has joined one.
@@ -92,14 +81,6 @@ impl DataDir {
 
     pub(crate) fn mount(&self) -> &Mount {
         &self.files
-    }
-
-    /// Marks the directory as one of a later layout. The change is durable when this returns.
-    pub(crate) fn raise_layout(&self, layout: Layout) -> Result<Identity, StorageError> {
-        self.change(None, |identity| {
-            identity.layout = identity.layout.max(layout as u64);
-            Ok(())
-        })
     }
 
     /// Fails if the directory has only a part of a recovery's result.
@@ -236,7 +217,6 @@ impl Identity {
         // Zero means "no node" in the protocol.
         let node_id = (files.random() as u64).max(1);
         Self {
-            layout: FIRST_LAYOUT,
             node_id,
             cluster_id: None,
             shards,
@@ -246,7 +226,6 @@ impl Identity {
 
     fn to_text(&self) -> String {
         let Self {
-            layout,
             node_id,
             cluster_id,
             shards,
@@ -257,7 +236,7 @@ impl Identity {
             .map(|cluster_id| format!("cluster = {cluster_id}\n"))
             .unwrap_or_default();
         format!(
-            "layout = {layout}\nnode = {node_id:016x}\n{cluster}shards = {shards}\nincarnation = {incarnation}\n"
+            "layout = {LAYOUT}\nnode = {node_id:016x}\n{cluster}shards = {shards}\nincarnation = {incarnation}\n"
         )
     }
 
@@ -272,7 +251,6 @@ impl Identity {
         let node_id = u64::from_str_radix(field("node")?, 16).map_err(|error| format!("`node`: {error}"))?;
         let shards = u16::try_from(number("shards")?).map_err(|error| format!("`shards`: {error}"))?;
         Ok(Self {
-            layout: layout_of(text)?,
             node_id,
             cluster_id: find("cluster").map(str::to_owned),
             shards,
@@ -330,17 +308,16 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_read_and_written_as_in_layout_2() {
+    fn an_identity_of_layout_2_is_read_and_written_back_with_the_latest_layout() {
         let text = "layout = 2\nnode = 00000000000000ab\ncluster = one\nshards = 16\nincarnation = 7\n";
         let identity = Identity {
             node_id: 0xab,
-            layout: 2,
             cluster_id: Some("one".to_owned()),
             shards: 16,
             incarnation: 7,
         };
         assert_eq!(Identity::parse(text), Ok(identity.clone()));
-        assert_eq!(identity.to_text(), text);
+        assert_eq!(identity.to_text(), text.replace("layout = 2", "layout = 4"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ mod types;
 
 pub use error::StorageError;
 pub use files::Files;
-pub use identity::{DataDir, Identity, LAYOUT, Layout, RecoveryDir, export};
+pub use identity::{DataDir, Identity, LAYOUT, RecoveryDir, export};
 pub use kv::{Kv, MemoryKv, SharedKv, SledKv, copy_records, verify_records};
 pub use log::{
     FileVerification, Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn,

@@ -2,6 +2,7 @@
 //! files, or are split if the store has none. A store with segments packs its short records.
 
 mod journal;
+mod layout_2;
 mod long_values;
 mod runs;
 
@@ -12,8 +13,7 @@ use long_values::LongValues;
 use runs::{PACKED_BYTES_MAX, Runs};
 
 use crate::types::Write;
-use crate::types::bodies_tree;
-use crate::{GroupId, Kv, Layout, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
+use crate::{GroupId, Kv, SegmentDir, SegmentKey, Segments, SharedKv, StorageError};
 
 /// A record's key and its new value, or `None` to remove it.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
@@ -55,7 +55,7 @@ impl StateStore {
         Self::of_tree(kv, group)
     }
 
-    /// Like `open`. Long records are written to segment files, once those are enabled.
+    /// Like `open`. Long records are written to segment files.
     pub fn open_with_segments(
         kv: SharedKv,
         group: GroupId,
@@ -64,12 +64,6 @@ impl StateStore {
         let mut store = Self::of_tree(kv, group)?;
         store.long = Some(LongValues::open(store.kv.as_ref(), group, segments)?);
         Ok(store)
-    }
-
-    /// Opens the bodies of one group's messages, as layout 2 stores them. They have a tree of their
-    /// own, so that reading the state does not read them.
-    pub fn open_bodies(kv: SharedKv, group: GroupId) -> Result<Self, StorageError> {
-        Self::of_tree(kv, bodies_tree(group))
     }
 
     fn of_tree(kv: SharedKv, tree: u64) -> Result<Self, StorageError> {
@@ -99,14 +93,6 @@ impl StateStore {
             (Some((&IN_SEGMENT, place)), Some(long)) => long.read(place),
             _ => join(self.kv.as_ref(), self.tree, key, head),
         }
-    }
-
-    /// Returns a function that reads records outside of segments. It may be used while checkpoints
-    /// are written.
-    pub fn reader(&self) -> impl Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync + 'static {
-        let kv = self.kv.clone();
-        let tree = self.tree;
-        move |key| read_record(kv.as_ref(), tree, key)
     }
 
     /// Visits the records whose key starts with the prefix, in order.
@@ -158,12 +144,7 @@ impl StateStore {
     /// Removes replaced and deleted records from the segments, durably. It works in steps that fit
     /// into the free space, and changes no record.
     pub fn wipe(&mut self) -> Result<(), StorageError> {
-        let Some(directory) = self
-            .long
-            .as_ref()
-            .map(|long| long.directory().clone())
-            .filter(SegmentDir::is_enabled)
-        else {
+        let Some(directory) = self.long.as_ref().map(|long| long.directory().clone()) else {
             return Ok(());
         };
         let mut sweep = runs::Sweep::begin(Runs::open(&|key| self.get_unpacked(key))?)?;
@@ -201,7 +182,7 @@ impl StateStore {
         self.write_records(writes, records)
     }
 
-    /// Moves short values into a new run, if the layout has runs. Returns the changes of unpacked
+    /// Moves short values into a new run, if the store has segments. Returns the changes of unpacked
     /// records, in order. Each changed key loses its value in the place that does not get the new one.
     fn pack(
         &self,
@@ -209,8 +190,7 @@ impl StateStore {
         read: runs::Read<'_>,
     ) -> Result<Vec<Change>, StorageError> {
         let mut unpacked: Vec<Change> = changes.into_iter().collect();
-        let directory = self.long.as_ref().map(LongValues::directory);
-        let Some(directory) = directory.filter(|directory| directory.has_layout(Layout::Runs)) else {
+        let Some(directory) = self.long.as_ref().map(LongValues::directory) else {
             return Ok(unpacked);
         };
         let take_short = |(key, value): &mut Change| {
@@ -239,39 +219,6 @@ impl StateStore {
         self.long.as_ref().map(LongValues::keys)
     }
 
-    /// Whether long records may still be in the `Kv`, although segments are enabled.
-    pub fn has_unmoved(&self) -> bool {
-        self.long.as_ref().is_some_and(LongValues::has_unmoved)
-    }
-
-    /// Moves long records that were written without segments there, about `bytes_max` of them.
-    pub fn move_to_segments(&mut self, bytes_max: usize) -> Result<(), StorageError> {
-        if !self.has_unmoved() {
-            return Ok(());
-        }
-        let mut keys = Vec::new();
-        let mut changes = Vec::new();
-        let mut bytes = 0;
-        self.kv.range(self.tree, &[], &mut |key, head| {
-            if key.first() >= Some(&long_values::PREFIX) || keys.len() * VALUE_BYTES_MAX >= bytes_max {
-                return ControlFlow::Break(());
-            }
-            if head.len() > 1 + VALUE_BYTES_MAX {
-                keys.push(key.to_vec());
-            }
-            ControlFlow::Continue(())
-        })?;
-        while let Some(key) = keys.pop_if(|_| bytes < bytes_max) {
-            let value = self.get(&key)?;
-            bytes += value.as_ref().map_or(0, Vec::len);
-            changes.push((key, value));
-        }
-        if let Some(long) = &mut self.long {
-            long.are_all_moved = changes.is_empty();
-        }
-        self.apply(changes)
-    }
-
     /// Adds the removal of an unpacked record with all its pieces, if it exists.
     fn remove_unpacked(&mut self, key: &[u8], writes: &mut Vec<Write>) -> Result<(), StorageError> {
         let Some(head) = self.kv.get(self.tree, key)? else {
@@ -295,7 +242,7 @@ impl StateStore {
         mut writes: Vec<Write>,
         mut records: Vec<(Vec<u8>, Vec<u8>)>,
     ) -> Result<(), StorageError> {
-        if let Some(long) = self.long.as_mut().filter(|long| long.is_enabled()) {
+        if let Some(long) = &mut self.long {
             let is_long = |(_, value): &mut (Vec<u8>, Vec<u8>)| value.len() > VALUE_BYTES_MAX;
             long.write(records.extract_if(.., is_long), &mut writes)?;
         }

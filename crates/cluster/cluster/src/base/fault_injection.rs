@@ -217,6 +217,4 @@ flags! {
     overtakes_runs,
     /// Sessions age while the whole cluster is off, whatever their interval.
     counts_downtime,
-    /// Checkpoints keep the layout of version 0.1.0, so that a later start has data to migrate.
-    keeps_layout_2,
 }

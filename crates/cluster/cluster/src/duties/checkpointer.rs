@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::{GroupId, Layout, RaftLog};
+use storage::{GroupId, RaftLog};
 use tokio::time::{Instant, sleep};
 
 use super::damage::may_repair;
 use super::wiping::Wiping;
-use crate::base::{fault, protocol, simulation_env};
+use crate::base::{fault, simulation_env};
 use crate::local::{Disk, LocalNode, kept_free};
 use crate::meta::{Meta, MetaGroup};
 use crate::raft::{LogStore, RaftGroup};
@@ -80,7 +80,6 @@ impl Checkpointer<'_> {
                 }
                 return;
             }
-            self.raise_layout().await;
             self.meta.group.drop_stale_snapshot();
             let are_all_due = last_full_pass.elapsed() >= config.checkpoint_interval
                 || self.is_space_due(last_full_pass.elapsed())
@@ -169,31 +168,10 @@ impl Checkpointer<'_> {
 
     /// Checkpoints every group once, before the node stops.
     pub(crate) async fn checkpoint_all(&self) {
-        self.raise_layout().await;
         for replica in self.shards.replicas() {
             self.checkpoint_shard(&replica).await;
         }
         checkpoint_meta(&self.local.disk, &self.meta.group).await;
-    }
-
-    /// Switches the data directory to a newer file format, once no member can be downgraded to a
-    /// version that cannot read it.
-    async fn raise_layout(&self) {
-        fault!(self.local.config.faults, keeps_layout_2 => return);
-        let segments = self.shards.context.segments.clone();
-        let layout = if self.meta.uses_protocol(protocol::RUNS) {
-            Layout::Runs
-        } else {
-            Layout::Segments
-        };
-        if segments.has_layout(layout) || !self.meta.uses_protocol(protocol::SEGMENTS) {
-            return;
-        }
-        if let Ok(Err(error)) = simulation_env::blocking(move || segments.enable(layout)).await
-            && !self.local.disk.is_short()
-        {
-            tracing::warn!(%error, "raising the layout of the data directory failed: trying again");
-        }
     }
 
     /// Checkpoints a shard and purges its log. Returns false if the disk has no room, or the

@@ -14,6 +14,7 @@ mod copies;
 mod faults;
 mod fetch;
 mod joined;
+mod layout_2;
 mod loading;
 mod partitions;
 mod readers;

@@ -9,7 +9,7 @@ use cluster_proto::raft::SegmentLength;
 use super::file::SegmentFile;
 use super::{Segment, Segments};
 use crate::files::{Mount, failed};
-use crate::{DataDir, DiskSpace, GroupId, Kv, Layout, StorageError};
+use crate::{DataDir, DiskSpace, GroupId, Kv, StorageError};
 
 /// A segment takes at most this part of the usable disk space, so that space comes back in small
 /// steps.
@@ -26,7 +26,6 @@ struct Directory {
     file_bytes: u64,
     /// No number is used twice while the node runs: a late removal must not hit a new file.
     next_number: AtomicU64,
-    layout: AtomicU64,
 }
 
 impl SegmentDir {
@@ -39,34 +38,12 @@ impl SegmentDir {
         let files = mount.list(&path).map_err(failed(&path))?;
         let last = files.iter().filter_map(|file| Some(parse(file)?.1)).max();
         data_dir.meter().measure()?;
-        let layout = data_dir.identity()?.map(|identity| identity.layout);
         Ok(Self(Arc::new(Directory {
             file_bytes,
             next_number: AtomicU64::new(last.unwrap_or(0) + 1),
-            layout: AtomicU64::new(layout.unwrap_or(0)),
             data_dir,
             path,
         })))
-    }
-
-    /// Whether segments may be written.
-    pub fn is_enabled(&self) -> bool {
-        self.has_layout(Layout::Segments)
-    }
-
-    /// Whether the data directory has this layout or a later one.
-    pub fn has_layout(&self, layout: Layout) -> bool {
-        self.0.layout.load(Ordering::Acquire) >= layout as u64
-    }
-
-    /// Allows a layout to be written. From now on, versions without it refuse the data directory.
-    /// Blocks.
-    pub fn enable(&self, layout: Layout) -> Result<(), StorageError> {
-        if !self.has_layout(layout) {
-            self.0.data_dir.raise_layout(layout)?;
-            self.0.layout.fetch_max(layout as u64, Ordering::Release);
-        }
-        Ok(())
     }
 
     /// The space of the disk. Blocks.

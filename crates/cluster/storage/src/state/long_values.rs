@@ -50,14 +50,6 @@ impl LongValues {
         self.segments.directory()
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
-        self.directory().is_enabled()
-    }
-
-    pub(super) fn has_unmoved(&self) -> bool {
-        self.is_enabled() && !self.are_all_moved
-    }
-
     pub(super) fn read(&self, place: &[u8]) -> Result<Vec<u8>, StorageError> {
         let value = match place.try_into() {
             Ok(key) => self.segments.read(key)?,

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use storage::{Change, DataDir, Files, Layout, SegmentDir, SimulatedDisk, StateStore, StorageError};
+use storage::{Change, DataDir, Files, SegmentDir, SharedKv, SimulatedDisk, StateStore, StorageError};
 
 const FILE_BYTES: u64 = 64 << 10;
 const CHECKPOINTS: u64 = 14;
+/// The checkpoints of layout 2 with which a history begins.
+const OLD_CHECKPOINTS: u64 = 3;
 
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -17,11 +19,18 @@ pub(crate) fn segment_dir(disk: &SimulatedDisk) -> SegmentDir {
     SegmentDir::open(Arc::new(data_dir), FILE_BYTES).unwrap()
 }
 
-fn open(disk: &SimulatedDisk) -> Result<(StateStore, SegmentDir), StorageError> {
-    let files = Files::Simulated(disk.clone());
+fn open(disk: &SimulatedDisk) -> Result<StateStore, StorageError> {
     let segments = segment_dir(disk);
-    let kv = files.open_kv(Path::new("data/state"), 0)?;
-    Ok((StateStore::open_with_segments(kv, 1, &segments)?, segments))
+    StateStore::open_with_segments(kv(disk)?, 1, &segments)
+}
+
+/// A store without segments writes its records as layout 2 did.
+fn open_as_layout_2(disk: &SimulatedDisk) -> StateStore {
+    StateStore::open(kv(disk).unwrap(), 1).unwrap()
+}
+
+fn kv(disk: &SimulatedDisk) -> Result<SharedKv, StorageError> {
+    Files::Simulated(disk.clone()).open_kv(Path::new("data/state"), 0)
 }
 
 fn read(store: &StateStore) -> Result<Records, StorageError> {
@@ -59,16 +68,10 @@ fn expected(checkpoints: u64) -> Records {
         .collect()
 }
 
-/// Writes checkpoints until one fails. The first ones are of layout 2, and their records are moved.
-/// Returns the number of those that are durable.
-fn write(store: &mut StateStore, segments: &SegmentDir, first: u64) -> u64 {
+/// Writes checkpoints until one fails, and moves the records of layout 2. Returns the number of
+/// checkpoints that are durable.
+fn write(store: &mut StateStore, first: u64) -> u64 {
     let mut checkpoint = |number| {
-        if number >= 3 {
-            segments.enable(Layout::Segments)?;
-        }
-        if number >= 6 {
-            segments.enable(Layout::Runs)?;
-        }
         store.move_to_segments(10_000)?;
         store.apply(changes(number))?;
         if number % 4 == 3 {
@@ -83,20 +86,23 @@ fn write(store: &mut StateStore, segments: &SegmentDir, first: u64) -> u64 {
 
 /// Cuts the power in one operation. Returns whether the history ended before that.
 fn survives_a_cut(disk: &SimulatedDisk, operation: u64) -> Result<bool, String> {
-    let (mut store, segments) = open(disk).unwrap();
+    let mut old = open_as_layout_2(disk);
+    old.apply((0..OLD_CHECKPOINTS).flat_map(changes)).unwrap();
+    old.sync().unwrap();
+    drop(old);
+    let mut store = open(disk).unwrap();
     disk.fail_power_at(disk.operations() + operation);
-    let durable = write(&mut store, &segments, 0);
+    let durable = write(&mut store, OLD_CHECKPOINTS);
     let has_ended = !disk.is_dead();
     disk.crash();
-    drop((store, segments));
+    drop(store);
     disk.fail_power_at(u64::MAX);
 
-    let (mut store, segments) = open(disk).map_err(|error| error.to_string())?;
+    let mut store = open(disk).map_err(|error| error.to_string())?;
     let found = read(&store).map_err(|error| error.to_string())?;
     let next = (durable..=durable + 1).find(|checkpoints| expected(*checkpoints) == found);
     write(
         &mut store,
-        &segments,
         next.ok_or("neither the last checkpoint nor the next")?,
     );
     assert!(
@@ -124,7 +130,11 @@ fn packed_records_read_like_a_map_also_after_a_power_failure() {
     let disk = SimulatedDisk::new(1);
     let mut model = BTreeMap::new();
     for number in 0..60u32 {
-        let (mut store, segments) = open(&disk).unwrap();
+        let mut store = if number < 5 {
+            open_as_layout_2(&disk)
+        } else {
+            open(&disk).unwrap()
+        };
         let mut found = Vec::new();
         let visit = &mut |key: &[u8], value| {
             found.push((key.to_vec(), Some(value)));
@@ -132,12 +142,6 @@ fn packed_records_read_like_a_map_also_after_a_power_failure() {
         };
         store.scan(&[], visit).unwrap();
         assert!(found == Vec::from_iter(model.clone()), "checkpoint {number}");
-        let layout = if number < 5 {
-            Layout::Segments
-        } else {
-            Layout::Runs
-        };
-        segments.enable(layout).unwrap();
         let change = |index: u32| {
             let random = (index * 61 + number).wrapping_mul(2_654_435_761) >> 8;
             let bytes = [None, Some(0), Some(30), Some(2000), Some(3000), Some(7000)][random as usize % 6];
@@ -173,8 +177,7 @@ fn a_disk_that_does_not_sync_is_caught() {
 #[test]
 fn replaced_records_give_their_space_back() {
     let disk = SimulatedDisk::new(1);
-    let (mut store, segments) = open(&disk).unwrap();
-    segments.enable(Layout::Segments).unwrap();
+    let mut store = open(&disk).unwrap();
     for number in 0..100 {
         store.apply(changes(number)).unwrap();
         store.sync().unwrap();
@@ -197,7 +200,6 @@ fn the_size_on_a_real_disk_follows_the_records() {
     let data_dir = DataDir::open(folder.path()).unwrap();
     data_dir.start_identity(1).unwrap();
     let segments = SegmentDir::open(Arc::new(data_dir), FILE_BYTES).unwrap();
-    segments.enable(Layout::Segments).unwrap();
     let kv = Files::Real
         .open_kv(&folder.path().join("state"), 1 << 20)
         .unwrap();
@@ -209,20 +211,18 @@ fn the_size_on_a_real_disk_follows_the_records() {
 #[test]
 fn a_damaged_record_does_not_stop_later_checkpoints() {
     let disk = SimulatedDisk::new(1);
-    let (mut store, segments) = open(&disk).unwrap();
-    segments.enable(Layout::Segments).unwrap();
+    let mut store = open(&disk).unwrap();
     store.apply(changes(0)).unwrap();
     store.sync().unwrap();
     disk.damage(&files(&disk)[0], 0).unwrap();
-    assert_eq!(write(&mut store, &segments, 1), CHECKPOINTS);
+    assert_eq!(write(&mut store, 1), CHECKPOINTS);
     assert!(read(&store).unwrap_err().is_damage());
 }
 
 #[test]
 fn damage_anywhere_in_a_segment_is_an_error_that_names_the_file() {
     let disk = SimulatedDisk::new(1);
-    let (mut store, segments) = open(&disk).unwrap();
-    segments.enable(Layout::Segments).unwrap();
+    let mut store = open(&disk).unwrap();
     store
         .apply([b"a", b"b"].map(|key| (key.to_vec(), Some(vec![7; 8_000]))))
         .unwrap();
@@ -234,7 +234,7 @@ fn damage_anywhere_in_a_segment_is_an_error_that_names_the_file() {
         flipped.damage(file, offset).unwrap();
         short.cut(file, offset).unwrap();
         for damaged in [flipped, short] {
-            let error = open(&damaged).and_then(|(store, _)| read(&store)).unwrap_err();
+            let error = open(&damaged).and_then(|store| read(&store)).unwrap_err();
             assert!(
                 error.is_damage() && error.to_string().contains(".seg"),
                 "{offset}: {error}"

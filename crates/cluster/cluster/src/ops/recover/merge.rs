@@ -193,11 +193,6 @@ impl Recovery {
         Ok(Identity {
             node_id: member.node,
             incarnation: member.incarnation + SKIPPED_INCARNATIONS,
-            layout: self
-                .disks
-                .iter()
-                .map(|disk| disk.identity.layout)
-                .fold(0, u64::max),
             ..newest.identity.clone()
         })
     }

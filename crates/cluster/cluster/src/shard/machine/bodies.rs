@@ -1,12 +1,11 @@
 //! Reads of message bodies from disk. A message's id is the log index and the position of the
 //! command that brought it, and at first its body is only in that entry. A checkpoint later
-//! *spills* the body: it copies it to a *segment* file or, in the older disk layout 2, to a *tree*
-//! of the state store. A missing body counts as damage only if the state still refers to it.
+//! *spills* the body: it copies it to a *segment* file. Data of layout 2 has it in a *tree* of the
+//! state store instead. A missing body counts as damage only if the state still refers to it.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use cluster_proto::{LoggedBody, Publication, ShardEntry, raft::entry::Payload};
 use cluster_state::MessageId;
 use prost::Message;
@@ -14,16 +13,12 @@ use storage::{GroupLog, SegmentKey, Segments, StorageError};
 
 use super::Shard;
 use super::joined::{UnspilledBlocks, join};
+use super::layout_2::ReadTree;
 use super::spilled::Spilled;
 use crate::base::fault;
 
-/// Prefix of bodies in the tree. The rest of the key is the message id.
-const BODY: u8 = b'm';
-
 /// A read costs at least as much as this many bytes.
 const READ_BYTES_MIN: usize = 512;
-
-type ReadRecord = Box<dyn Fn(&[u8]) -> Result<Option<Vec<u8>>, StorageError> + Send + Sync>;
 
 impl Shard {
     /// Reads a body from memory or disk. Returns `None` if nothing refers to it any more. Blocks.
@@ -83,7 +78,7 @@ pub(super) fn missing(id: MessageId) -> StorageError {
 /// Reads message bodies from disk. Blocks.
 pub(super) struct BodyReader {
     segments: ArcSwap<Segments>,
-    tree: ReadRecord,
+    tree: ReadTree,
     log: GroupLog,
     pub(super) joined: UnspilledBlocks,
 }
@@ -92,7 +87,7 @@ impl BodyReader {
     pub(super) fn new(spilled: &Spilled, log: GroupLog) -> Self {
         Self {
             segments: ArcSwap::from_pointee(spilled.segments.clone()),
-            tree: Box::new(spilled.tree.reader()),
+            tree: spilled.tree.reader(),
             joined: UnspilledBlocks::restore(&spilled.blocks),
             log,
         }
@@ -139,7 +134,7 @@ impl BodyReader {
     fn spilled(&self, id: MessageId) -> Result<Option<Publication>, StorageError> {
         let bytes = match self.segments.load_full().read(&segment_key(id))? {
             Some(bytes) => Some(bytes),
-            None => (self.tree)(&body_key(id))?.map(Bytes::from),
+            None => (self.tree)(id)?,
         };
         bytes.map(Publication::decode).transpose().map_err(damaged)
     }
@@ -191,10 +186,6 @@ pub(super) fn segment_key(id: MessageId) -> SegmentKey {
     key[..8].copy_from_slice(&id.index.to_be_bytes());
     key[8..].copy_from_slice(&id.command.to_be_bytes());
     key
-}
-
-pub(super) fn body_key(id: MessageId) -> Vec<u8> {
-    [&[BODY][..], &segment_key(id)].concat()
 }
 
 /// The message of a segment's key, or of a record's key without its first byte.

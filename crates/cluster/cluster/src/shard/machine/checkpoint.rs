@@ -6,8 +6,7 @@
 //! have been acknowledged. Log entries may be purged only after their bodies are spilled.
 //!
 //! For example, with checkpoints at 100 and 200, the second writes the state as of 200 and spills
-//! the bodies up to 100. Bodies go to files called *segments*. The older disk layout 2 kept them in
-//! a *tree* of the state store, from which each checkpoint moves some.
+//! the bodies up to 100. Bodies go to files called *segments*.
 
 use std::sync::atomic::Ordering;
 
@@ -24,12 +23,7 @@ use crate::meta::{APPLIED, index_of};
 use crate::raft::take_in_parts;
 
 /// Space for a body's key and checksum.
-const RECORD_BYTES: u64 = 32;
-/// Bytes that one checkpoint moves from the state store to segments.
-const MOVED_BYTES_MAX: usize = 32 << 20;
-/// Data is moved only while 1/`FREE_PART_TO_MOVE` of the disk is free, because the state store
-/// gives its space back much later.
-const FREE_PART_TO_MOVE: u64 = 4;
+pub(super) const RECORD_BYTES: u64 = 32;
 
 /// The state of a shard and its message bodies on the disk.
 pub(super) struct Disk {
@@ -78,16 +72,6 @@ impl Disk {
             Some(last) if last.index > self.spilled.up_to.max(logged) => Err(missing(last)),
             _ => Ok(()),
         }
-    }
-
-    /// Whether data of layout 2 is left to move, and the disk has room for that.
-    fn may_move(&self) -> Result<bool, StorageError> {
-        let has_old = !self.spilled.in_tree.is_empty() || self.store.has_unmoved();
-        if !has_old || !self.spilled.uses_segments() {
-            return Ok(false);
-        }
-        let space = self.spilled.segments.directory().space()?;
-        Ok(space.free_bytes > space.usable_bytes / FREE_PART_TO_MOVE + 2 * MOVED_BYTES_MAX as u64)
     }
 
     pub(super) fn require_intact(&self) -> Result<(), StorageError> {
@@ -230,7 +214,7 @@ impl Shard {
         let index = self.checkpoint_index();
         let is_compact = disk.spilled.dead_bytes <= self.dead_bytes_max.load(Ordering::Relaxed);
         let is_settled = disk.spilled.up_to >= index && is_compact && disk.spilled.unwiped.is_none();
-        if disk.is_closed || disk.prepared.is_some() || is_settled && !disk.may_move()? {
+        if disk.is_closed || disk.prepared.is_some() || is_settled && !disk.may_move_old_data()? {
             return Ok(());
         }
         // After a later entry, the checkpoint may refer to bodies that the state has released.
@@ -254,17 +238,10 @@ impl Shard {
         disk.require_intact()?;
         // `failed` is set in advance, so that it stays set after an early return. A failed append
         // to segments loses nothing if there are no changes to write.
-        disk.failed = !changes.is_empty() || !disk.spilled.uses_segments();
+        disk.failed = !changes.is_empty();
         let up_to = self.spill(disk, spill_to, needed)?;
         disk.failed = true;
-        if disk.may_move()? {
-            match self.move_bodies(&mut disk.spilled, needed) {
-                // The read has reported the damage, and the bodies stay in the tree.
-                Err(error) if error.is_damage() => {}
-                moved => moved?,
-            }
-            disk.store.move_to_segments(MOVED_BYTES_MAX)?;
-        }
+        self.move_old_data(disk, needed)?;
         disk.spilled.blocks = self.bodies.joined.records(needed, up_to);
         let dead_bytes_max = self.dead_bytes_max.load(Ordering::Relaxed);
         disk.spilled.retain(needed, up_to, dead_bytes_max)?;
@@ -303,30 +280,9 @@ impl Shard {
             up_to = left.map_or(id.index - 1, |_| up_to);
             left.is_some()
         };
-        let mut bodies = self.encoded_bodies(ids.iter().copied()).take_while(fits);
-        if disk.spilled.uses_segments() {
-            disk.spilled.write_segments(&mut bodies)?
-        } else {
-            disk.spilled.write_tree(&mut disk.store, &ids, &mut bodies)?
-        }
-        drop(bodies);
+        let bodies = self.encoded_bodies(ids.into_iter()).take_while(fits);
+        disk.spilled.write_segments(bodies)?;
         Ok(up_to)
-    }
-
-    /// Moves the newest bodies of the tree to segments.
-    fn move_bodies(&self, spilled: &mut Spilled, needed: &[MessageId]) -> Result<(), StorageError> {
-        let newest = spilled.in_tree.iter().rev().copied();
-        let mut bodies = Vec::new();
-        let mut bytes = 0;
-        for body in self.encoded_bodies(newest.filter(|id| needed.binary_search(id).is_ok())) {
-            let (id, body) = body?;
-            bytes += body.len() + RECORD_BYTES as usize;
-            bodies.push(Ok((id, body)));
-            if bytes >= MOVED_BYTES_MAX {
-                break;
-            }
-        }
-        spilled.write_segments(&mut bodies.into_iter().rev())
     }
 
     /// The bodies of messages, without those that have been released and are gone.

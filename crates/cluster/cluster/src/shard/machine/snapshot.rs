@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_state::{Changes, MessageId};
-use storage::{Layout, SegmentKey, Segments, StorageError};
+use storage::{SegmentKey, Segments, StorageError};
 
 use super::Shard;
 use super::bodies::{message_of, segment_key};
@@ -49,16 +49,14 @@ impl Shard {
 
     /// The bodies that this replica need not be sent for a snapshot at this index.
     pub(super) fn bodies_before(&self, index: u64) -> Result<OwnBodies, StorageError> {
-        // The bodies arrive in segments, also while the cluster waits for its upgrade.
-        self.node.segments.enable(Layout::Segments)?;
         let disk = self.disk.lock();
         let Spilled {
             segments,
-            in_tree,
+            tree,
             up_to,
             ..
         } = &disk.spilled;
-        if !in_tree.is_empty() || self.checkpoint_index() > index {
+        if !tree.is_empty() || self.checkpoint_index() > index {
             return Ok(OwnBodies::none(segments));
         }
         let last = MessageId {

@@ -1,33 +1,22 @@
 //! Message bodies that were *spilled*: copied out of the Raft log so that the log can be purged,
 //! for example those queued for an offline client.
 //!
-//! Bodies go to *segments*, which are files sorted by message id, once the cluster's protocol
-//! allows it. Until then they go to a *tree* of the key-value store, where version 0.1.0 finds
-//! them. They later move to segments, the newest first, so that the segments' keys never
-//! interleave.
+//! Bodies go to *segments*, which are files sorted by message id.
 //!
 //! A checkpoint writes new bodies, calls `retain`, makes `record` durable, and then calls
 //! `release`. So the bodies that are still needed survive a crash at any step.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
 use cluster_proto::raft as proto;
 use cluster_state::{MessageId, ShardState};
 use prost::Message;
-use storage::{Change, GroupId, SegmentKey, Segments, StateStore, StorageError};
+use storage::{Change, GroupId, SegmentKey, Segments, StorageError};
 
 use super::ShardContext;
-use super::bodies::{body_key, segment_key};
+use super::bodies::segment_key;
 use super::joined::parts_up_to;
-
-/// Limits for one batch of the tree, by size and number. The store keeps the replaced data of a
-/// batch in memory until the batch is written.
-const TREE_BATCH_BYTES: usize = 4 << 20;
-const BODIES_PER_BATCH: usize = 256;
-
-/// Yields encoded bodies in the order of their ids.
-pub(super) type Source<'a> = &'a mut dyn Iterator<Item = Result<(MessageId, Vec<u8>), StorageError>>;
+use super::layout_2::TreeBodies;
 
 pub(super) struct Spilled {
     /// The log index up to which all bodies that the checkpoint refers to are spilled.
@@ -39,11 +28,7 @@ pub(super) struct Spilled {
     pub(super) dead_bytes: u64,
     /// The key from which on released bodies are still to be wiped from the segments.
     pub(super) unwiped: Option<SegmentKey>,
-    pub(super) tree: StateStore,
-    /// Bodies that are needed, and only in the tree.
-    pub(super) in_tree: BTreeSet<MessageId>,
-    /// Bodies in the tree that no checkpoint needs there. `release` removes them.
-    loose: BTreeSet<MessageId>,
+    pub(super) tree: TreeBodies,
     /// The checkpoint's blocks after `up_to`. A block joins several stream messages, its parts.
     pub(super) blocks: Vec<proto::UnspilledBlock>,
 }
@@ -67,16 +52,10 @@ impl Spilled {
             .segments
             .restore(node.kv.as_ref(), group, "bodies", &record.segments)?;
         let spilled = state.live_messages_up_to(record.up_to);
-        let loose = record.loose_indexes.into_iter().zip(record.loose_commands);
+        let unsegmented = spilled.filter(|id| !segments.contains(&segment_key(*id)));
         Ok(Self {
             up_to: record.up_to,
-            tree: StateStore::open_bodies(node.kv.clone(), group)?,
-            in_tree: spilled
-                .filter(|id| !segments.contains(&segment_key(*id)))
-                .collect(),
-            loose: loose
-                .map(|(index, command)| MessageId { index, command })
-                .collect(),
+            tree: TreeBodies::open(node.kv.clone(), group, &record, unsegmented)?,
             blocks: record.blocks,
             dead_bytes: 0,
             unwiped: None,
@@ -89,10 +68,9 @@ impl Spilled {
     pub(super) fn record(&self) -> Vec<u8> {
         let record = proto::Spilled {
             up_to: self.up_to,
-            loose_indexes: self.loose.iter().map(|id| id.index).collect(),
-            loose_commands: self.loose.iter().map(|id| id.command).collect(),
             segments: self.segments.keep(),
             blocks: self.blocks.clone(),
+            ..self.tree.record()
         };
         record.encode_to_vec()
     }
@@ -109,10 +87,6 @@ impl Spilled {
         logged.map(|id| id.index - 1).fold(self.up_to, u64::min)
     }
 
-    pub(super) fn uses_segments(&self) -> bool {
-        self.segments.directory().is_enabled()
-    }
-
     /// The messages among these that are only in the log.
     pub(super) fn unspilled(&self, needed: &[MessageId]) -> Vec<MessageId> {
         let later = &needed[needed.partition_point(|id| id.index <= self.up_to)..];
@@ -120,8 +94,11 @@ impl Spilled {
         later.iter().filter(is_missing).copied().collect()
     }
 
-    /// Writes bodies to segments, durably.
-    pub(super) fn write_segments(&mut self, bodies: Source<'_>) -> Result<(), StorageError> {
+    /// Writes encoded bodies to segments, durably. They must be in the order of their ids.
+    pub(super) fn write_segments(
+        &mut self,
+        bodies: impl Iterator<Item = Result<(MessageId, Vec<u8>), StorageError>>,
+    ) -> Result<(), StorageError> {
         let mut writer = self.segments.writer();
         for body in bodies {
             let (id, body) = body?;
@@ -129,31 +106,6 @@ impl Spilled {
         }
         self.segments = writer.finish()?;
         Ok(())
-    }
-
-    /// Writes bodies to the tree. They are listed as loose in `store` first. If the checkpoint that
-    /// refers to them is never written, the next one finds them in the list and removes them.
-    pub(super) fn write_tree(
-        &mut self,
-        store: &mut StateStore,
-        ids: &[MessageId],
-        bodies: Source<'_>,
-    ) -> Result<(), StorageError> {
-        self.loose.extend(ids);
-        store.apply([self.change()])?;
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        for body in bodies {
-            let (id, body) = body?;
-            bytes += body.len();
-            batch.push((body_key(id), Some(body)));
-            self.in_tree.insert(id);
-            if bytes >= TREE_BATCH_BYTES || batch.len() >= BODIES_PER_BATCH {
-                self.tree.apply(std::mem::take(&mut batch))?;
-                bytes = 0;
-            }
-        }
-        self.tree.apply(batch)
     }
 
     /// Prepares the record of a checkpoint whose state refers to these messages, and whose bodies
@@ -176,23 +128,17 @@ impl Spilled {
             self.unwiped = self.segments.wipe(&keys, from)?;
         }
         self.dead_bytes = self.segments.shrink(&keys, dead_bytes_max)?;
-        let segments = &self.segments;
-        let is_loose = |id: &MessageId| {
-            id.index > up_to || needed.binary_search(id).is_err() || segments.contains(&segment_key(*id))
-        };
-        self.loose.retain(|id| !self.in_tree.contains(id));
-        self.loose.extend(self.in_tree.extract_if(.., is_loose));
+        self.tree.retain(|id| {
+            id.index <= up_to
+                && needed.binary_search(id).is_ok()
+                && !self.segments.contains(&segment_key(*id))
+        });
         Ok(())
     }
 
-    /// Removes what the record has given up, once it is durable. If a crash undoes a removal from
-    /// the tree, the record still lists the body.
+    /// Removes what the record has given up, once it is durable.
     pub(super) fn release(&mut self) -> Result<(), StorageError> {
         std::mem::replace(&mut self.durable, self.segments.clone()).release(&self.segments);
-        let loose: Vec<MessageId> = std::mem::take(&mut self.loose).into_iter().collect();
-        for part in loose.chunks(BODIES_PER_BATCH) {
-            self.tree.apply(part.iter().map(|id| (body_key(*id), None)))?;
-        }
-        Ok(())
+        self.tree.release()
     }
 }
