@@ -24,9 +24,8 @@ pub const RENEWED_BARS: u32 = 10;
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.
 ///
-/// Data of earlier versions still opens. Such a cluster runs its Raft groups and its membership
-/// only, until all members have run a later version or were removed by an operator. Commands
-/// that it could propose meanwhile must wait for this version, so that it can still be downgraded.
+/// Data of earlier versions still opens. The leader of such a cluster raises the version to this one
+/// at once.
 pub const OLDEST: u32 = 9;
 
 /// The latest version that this program supports. A cluster uses a version once every member

@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout};
 
 use crate::base::times::ANNOUNCE_TIMEOUT;
-use crate::base::{ProposeError, fault, protocol};
+use crate::base::{ProposeError, fault};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::shard::Shards;
@@ -162,8 +162,7 @@ impl Routes {
             let mut discovery = Discovery::default();
             loop {
                 sleep_until(next_tick(UPKEEP_INTERVAL)).await;
-                let awaits_upgrade = !self.meta.uses_protocol(protocol::OLDEST);
-                if self.local.is_alone() || self.local.lifecycle.is_stopping() || awaits_upgrade {
+                if self.local.is_alone() || self.local.lifecycle.is_stopping() {
                     continue;
                 }
                 self.discover(&mut discovery).await;

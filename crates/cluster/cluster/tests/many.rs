@@ -614,12 +614,7 @@ async fn a_moved_node_is_found_despite_outdated_name_resolution() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_cluster_is_founded_until_an_outdated_seed_is_upgraded() {
-    await_upgrade(3, "node-3 runs Flotilla 0.1.0").await;
-    await_upgrade(4, "node-3 runs Flotilla 0.2.0").await;
-    await_upgrade(5, "node-3 runs Flotilla 0.3.0").await;
-}
-
-async fn await_upgrade(protocol: u32, reason: &str) {
+    let protocol = cluster::protocol::OLDEST - 1;
     let fleet = Fleet::new(3);
     let nodes = [fleet.start(1).await, fleet.start(2).await];
     let old = fleet
@@ -628,7 +623,10 @@ async fn await_upgrade(protocol: u32, reason: &str) {
         .unwrap();
     let is_named = |node: &common::Node| {
         let hold = node.cluster.hold();
-        hold.is_some_and(|hold| hold.reason().starts_with(reason))
+        hold.is_some_and(|hold| {
+            hold.reason()
+                .starts_with("node-3 runs a version of Flotilla that is too old")
+        })
     };
     wait_for("both name the old node", || nodes.iter().all(is_named)).await;
     assert!(nodes.iter().all(|node| node.cluster.cluster_id().is_empty()));

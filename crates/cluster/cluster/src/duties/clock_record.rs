@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use cluster_proto::meta_command::Command;
-use cluster_state::protocol;
 use metrics::{describe_gauge, gauge};
 use tracing::warn;
 
@@ -34,7 +33,6 @@ pub(crate) async fn run(local: &LocalNode, meta: &MetaGroup) {
         }
         if let Some(era) = local.clock.unstored_era()
             && meta.group.leads()
-            && meta.uses_protocol(protocol::OLDEST)
         {
             // If the proposal fails, the next pass repeats it.
             let _ = meta.propose(Command::BeginEra(era), CHECK_INTERVAL).await;

@@ -81,24 +81,17 @@ impl MetaDuties<'_> {
             self.raise_protocol().await;
             self.meta.group.finish_abandoned_change().await;
             self.reconcile_voters().await;
-            if self.meta.uses_protocol(protocol::OLDEST) {
-                waited = self.place_shards(waited, &mut plan).await;
-            }
+            waited = self.place_shards(waited, &mut plan).await;
         }
     }
 
-    /// Starts to use the latest version that all members support. A new cluster does not wait for
-    /// its members: none has data of an earlier version.
+    /// Starts to use the latest version that all members support. While one is not running, that
+    /// is the oldest version with which it could return.
     async fn raise_protocol(&self) {
         if self.meta.uses_protocol(self.local.config.protocol) {
             return;
         }
-        let is_new = self.meta.group.is_established_leader() && !self.meta.has_placed_shards();
-        let version = match self.common_protocol() {
-            Some(version) => version,
-            None if is_new => protocol::OLDEST,
-            None => return,
-        };
+        let version = self.common_protocol().unwrap_or(protocol::OLDEST);
         // If the proposal fails, the next pass repeats it.
         let _ = self.meta.raise_protocol(version, META_TIMEOUT).await;
     }

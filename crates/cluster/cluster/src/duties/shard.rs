@@ -17,8 +17,8 @@ use tracing::{debug, info, warn};
 use super::leadership::Leadership;
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
+use crate::base::fault;
 use crate::base::times::BEAT;
-use crate::base::{fault, protocol};
 use crate::health::Health;
 use crate::local::LocalNode;
 use crate::membership::Membership;
@@ -122,12 +122,6 @@ impl ShardDuties<'_> {
     /// Carries out the duties of a shard's leader once. Returns true if some work is unfinished,
     /// and the next pass should follow soon.
     async fn lead(&self, slot: &Slot, group: &RaftGroup<Shard>, duty_state: &mut DutyState) -> bool {
-        if !self.meta.uses_protocol(protocol::OLDEST) {
-            // The cluster waits for an upgrade, so the shard's data must not change. A change of
-            // voters is still finished: otherwise an operator could not remove a dead member.
-            group.finish_abandoned_change().await;
-            return false;
-        }
         let mut is_behind = self.sessions.end_dead_connections(slot, group);
         is_behind |= self.tick(slot, group).await;
         group.finish_abandoned_change().await;
@@ -143,9 +137,7 @@ impl ShardDuties<'_> {
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
         let is_leaving = self.meta.member(self.local.id).is_some_and(|me| me.leaving);
-        // The leave waits for a pending upgrade. No replica can move before the protocol is raised,
-        // and a node that sends its clients away would prevent that.
-        if !is_leaving || !self.meta.uses_protocol(protocol::OLDEST) {
+        if !is_leaving {
             return;
         }
         let is_hosted = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);

@@ -211,7 +211,7 @@ impl Membership {
             };
             self.outdated.note(&other);
             if other.protocol_max < protocol::OLDEST {
-                return SeedAnswers::Wait(runs_outdated(seed, other.protocol_max));
+                return SeedAnswers::Wait(runs_outdated(seed));
             }
             if let Some(shards) = self.shards_to_adopt(&other) {
                 return SeedAnswers::Shards(shards);

@@ -13,7 +13,7 @@ pub enum Hold {
     OtherCluster(String),
     /// The data directory was restored from an older copy, and has not caught up.
     OlderCopy(&'static str),
-    /// The cluster has an outdated protocol, and a member has not run a later version yet.
+    /// The cluster has an outdated protocol, and a peer runs too old a version.
     Upgrade(String),
 }
 

@@ -19,7 +19,6 @@ use tracing::info;
 
 use super::fill::sources;
 use super::{CHANGES_MAX, Routes};
-use crate::base::protocol;
 use crate::meta::META_TIMEOUT;
 use crate::time::next_tick;
 
@@ -37,8 +36,7 @@ impl Routes {
         loop {
             sleep_until(next_tick(CHECK_INTERVAL)).await;
             let before = std::mem::take(&mut unused_since);
-            if self.meta.group.leads() && !self.local.is_alone() && self.meta.uses_protocol(protocol::OLDEST)
-            {
+            if self.meta.group.leads() && !self.local.is_alone() {
                 unused_since = self.retire_unused(&before).await;
                 // The next pass tries again.
                 let _ = self.remove_retiring().await;

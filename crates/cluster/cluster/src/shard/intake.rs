@@ -10,7 +10,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster_proto::{Downtime, Propose, Proposed, call_response, failed::Reason};
-use cluster_state::protocol;
 use openraft::raft::ClientWriteResult;
 use storage::SyncTime;
 use tokio::sync::mpsc;
@@ -103,7 +102,7 @@ impl Shards {
         // Seconds are read as milliseconds on purpose: a restart of less than a thousandth of the
         // expiry interval is not worth rewriting all sessions.
         let is_long = downtime.until_ms > from_ms + u64::from(session_expiry_min_s).min(RESTART_MAX_MS);
-        (is_long && self.uses_protocol(protocol::OLDEST)).then_some(Downtime {
+        is_long.then_some(Downtime {
             session_expiry_min_s,
             ..downtime
         })
