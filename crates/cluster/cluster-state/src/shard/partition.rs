@@ -12,6 +12,7 @@ mod blocks;
 mod checkpoint;
 mod commands;
 mod dead_letters;
+mod old_data;
 mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};

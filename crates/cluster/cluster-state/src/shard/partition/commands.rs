@@ -5,14 +5,14 @@
 //! messages out of its backlog ("finish" them):
 //!
 //! - `Settle` records acknowledged, expired and declined messages, and also failed attempts.
-//! - `Bury` and `BuryBlock` turn messages into dead letters.
+//! - `BuryBlock` turns messages into dead letters. Old logs have `Bury` instead.
 //! - `Transfer` gives a QoS 2 message to one member for good.
 //!
 //! These are rejected if the group was rewound since, because the messages are then due again.
 
 use cluster_proto::{
-    AppendRecord, Assignment, DeadLetter, Done, PartitionCommand, PartitionPlan, Publication, RestoreRecord,
-    SetAside, Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
+    AppendRecord, Assignment, Done, PartitionCommand, PartitionPlan, Publication, RestoreRecord, SetAside,
+    Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
     shard_response::Response,
 };
 
@@ -140,9 +140,7 @@ impl ShardState {
             }
             Some(Action::Settle(settle)) => partition.settle(settle, store),
             Some(Action::Bury(letter)) => {
-                if partition.finish(letter.offset..letter.offset.saturating_add(1), store) > 0 {
-                    partition.dead_letter_single(letter, context.message(), body, store);
-                }
+                partition.bury_single(letter, context.message(), body, store);
                 answer::done()
             }
             Some(Action::BuryBlock(block)) => {
@@ -225,7 +223,7 @@ impl Partition {
     ) -> ShardResponse {
         let count = append.more.saturating_add(1);
         let bytes = size_of(&body);
-        if !self.make_room(append, bytes, context.now_ms, store) {
+        if context.now_ms < self.refuses_until_ms || !self.make_room(append, bytes, store) {
             self.count_dropped(StreamDrop::Refused(self.refusing_limit), count.into(), store);
             return appended(0, count);
         }
@@ -309,14 +307,11 @@ impl Partition {
             self.push_dead_letters(id, 1, store.insert(id, body));
             return appended(1, 0);
         }
-        let offset = self.end();
         if let Some(letter) = restore.dead_letter {
-            // The dead letter is identified by an offset, so use one up without storing a message.
-            self.blocks.skip();
-            self.finished.add(offset);
-            self.dead_letter_single(DeadLetter { offset, ..letter }, id, body, store);
+            self.restore_single(letter, id, body, store);
             return appended(1, 0);
         }
+        let offset = self.end();
         self.blocks
             .push(id, 1, store.insert(id, body), restore.stored_at_ms);
         if restore.is_finished && self.plan.is_group {

@@ -4,22 +4,18 @@
 //! Dead letters are numbered in the order of their failures, and stored in immutable blocks.
 //! Deleting number 3 of a block `0..8` only marks it as `taken`. The block goes when all eight are.
 //!
-//! Commands from before cluster protocol 6 store *single* dead letters. Each is a block that is
-//! never joined with others, with the message's offset as its number.
+//! Old data also has *single* dead letters: see `old_data`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use cluster_proto::{DeadLetter, DeadLetterNumbers, Publication, Requeue, TakeDeadLetters};
+use cluster_proto::{DeadLetter, DeadLetterNumbers, Publication, TakeDeadLetters};
 
 use super::blocks::{Block, Blocks};
 use super::{Partition, Store};
 use crate::Offsets;
 use crate::shard::{ApplyContext, MessageId, StreamDrop};
 
-/// Maximum number of dead letters of a partition before protocol 6. Beyond that, the oldest is
-/// dropped.
-const SINGLES_MAX: u64 = 10_000;
 /// The end of the blocks while there are only single dead letters, which may have any number.
 const UNNUMBERED: u64 = u64::MAX;
 
@@ -84,7 +80,7 @@ impl DeadLetters {
         })
     }
 
-    fn is_numbered(&self) -> bool {
+    pub(super) fn is_numbered(&self) -> bool {
         self.blocks.end != UNNUMBERED
     }
 
@@ -93,7 +89,7 @@ impl DeadLetters {
     }
 
     /// Deletes dead letters, and the blocks that have no others. Returns their count.
-    fn delete(&mut self, mut range: Range<u64>, store: &mut Store<'_>) -> u64 {
+    pub(super) fn delete(&mut self, mut range: Range<u64>, store: &mut Store<'_>) -> u64 {
         let mut count = 0;
         while let Some(block) = self.blocks.at(range.start)
             && block.first < range.end
@@ -205,56 +201,5 @@ impl Partition {
         let count = self.dead_letters.delete(oldest.first..oldest.end(), store);
         self.count_dropped(reason, count, store);
         true
-    }
-
-    /// Adds a single dead letter.
-    pub(super) fn dead_letter_single(
-        &mut self,
-        letter: DeadLetter,
-        id: MessageId,
-        body: Publication,
-        store: &mut Store<'_>,
-    ) {
-        let bytes = store.insert(id, body);
-        let letters = &mut self.dead_letters;
-        let mut number = letter.offset;
-        if letters.is_numbered() {
-            // The proposer has not heard of protocol 6 yet.
-            number = letters.blocks.end;
-            letters.blocks.skip();
-        }
-        // A message may fail again after a rewind.
-        letters.delete(number..number + 1, store);
-        letters.blocks.fill_gap(Block::new(id, number, 1, bytes, 0));
-        letters.singles.insert(number, letter);
-        if !letters.is_numbered() && letters.count() > SINGLES_MAX {
-            self.drop_dead_letters(StreamDrop::DeadLetters, store);
-        }
-    }
-
-    /// Appends single dead letters to the backlog, or deletes them. Returns their count.
-    pub(super) fn requeue_singles(
-        &mut self,
-        mut command: Requeue,
-        now_ms: u64,
-        store: &mut Store<'_>,
-    ) -> u32 {
-        let letters = &mut self.dead_letters;
-        if command.offsets.is_empty() {
-            command.offsets.extend(letters.singles.keys());
-        }
-        let mut count = 0;
-        for number in command.offsets {
-            if letters.singles.contains_key(&number)
-                && let Some(block) = letters.blocks.at(number)
-            {
-                if !command.discards {
-                    store.messages.add_reference(block.message);
-                    self.blocks.push(block.message, 1, block.bytes, now_ms);
-                }
-                count += letters.delete(number..number + 1, store) as u32;
-            }
-        }
-        count
     }
 }

@@ -5,14 +5,14 @@
 //! Above the size limit, finished messages go first. If that is not enough, the partition either
 //! refuses new messages for a while, or drops dead letters and then the oldest of the backlog.
 
-use cluster_proto::{AppendRecord, PartitionPlan, SizeLimit, Trim, TrimClass, TrimOrder, TrimSlice};
+use cluster_proto::{PartitionPlan, SizeLimit, Trim, TrimClass, TrimOrder, TrimSlice};
 
 use super::{Block, Partition, Store};
 use crate::Offsets;
 use crate::shard::StreamDrop;
 
 /// Maximum number of blocks that one `Trim` deletes, so that it takes a few milliseconds.
-const TRIMMED_MAX: usize = 10_000;
+pub(super) const TRIMMED_MAX: usize = 10_000;
 /// Maximum number of blocks in a `TrimOrder`. One `Trim` can delete them all, even if it has to
 /// skip a block before each.
 const ORDERED_MAX: usize = TRIMMED_MAX / 2;
@@ -21,36 +21,6 @@ const ORDERED_MAX: usize = TRIMMED_MAX / 2;
 const SLICE_DIVISOR: usize = 4;
 
 impl Partition {
-    /// Returns whether a message fits. Commands of version 0.2.0 may have limits of their own, for
-    /// which older messages are dropped.
-    pub(super) fn make_room(
-        &mut self,
-        limits: &AppendRecord,
-        bytes: u64,
-        now_ms: u64,
-        store: &mut Store<'_>,
-    ) -> bool {
-        let exceeds = |needed: u64, max: u64| max != 0 && needed > max;
-        if now_ms < self.refuses_until_ms || exceeds(bytes, limits.bytes_max) {
-            return false;
-        }
-        // A limit that is far below the backlog is reached over many messages.
-        for _ in 0..TRIMMED_MAX {
-            if !exceeds(self.backlog() + 1, limits.messages_max)
-                && !exceeds(self.backlog_bytes() + bytes, limits.bytes_max)
-            {
-                break;
-            }
-            if !limits.drop_oldest {
-                return false;
-            }
-            let oldest = self.finished.next_missing(0);
-            let count = self.finish(oldest..oldest + 1, store);
-            self.count_dropped(StreamDrop::Backlog(SizeLimit::Unknown), count, store);
-        }
-        true
-    }
-
     /// Deletes what is cheapest to lose first: finished messages, dead letters, the backlog.
     pub(super) fn trim(&mut self, trim: &Trim, store: &mut Store<'_>) {
         self.drops_dead_letters_until_ms = self
