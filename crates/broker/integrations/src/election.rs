@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use broker::operator::{DrainPhase, Operator};
 use cluster::proto::{Candidate, DeclareStream, Stream, partition_request::Request};
-use cluster::{CANDIDATE_TIMEOUT, StreamError, fault, protocol};
+use cluster::{CANDIDATE_TIMEOUT, StreamError, fault};
 use futures_util::future::join3;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -222,9 +222,7 @@ impl LocalCandidate {
     }
 
     fn lacks_epoch(&self, definition: &Definition, stream: &Stream) -> bool {
-        definition.is_source
-            && self.operator.cluster().shards().uses_protocol(protocol::FENCES)
-            && self.epoch != Some(stream.runner_epoch)
+        definition.is_source && self.epoch != Some(stream.runner_epoch)
     }
 
     fn begin_claim(&mut self, name: String) {

@@ -74,7 +74,7 @@ impl Run {
         // A reload may have changed the target that has asked for a pause.
         history.breaker.lock().resume();
         let hurry = CancellationToken::new();
-        let mut fence = (definition.is_source && stream.runner_epoch != 0).then_some(Fence {
+        let mut fence = definition.is_source.then_some(Fence {
             stream: stream.id,
             epoch: stream.runner_epoch,
             keeps_refused: false,

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use cluster::Ending;
 use cluster::proto::{Disconnect, DisconnectReason, shard_command::Command};
-use cluster::{Ending, protocol};
 use metrics::Gauge;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
@@ -100,10 +100,9 @@ impl Attachment {
         self.publish_will = false;
     }
 
-    /// The will's grace for this end of the connection. It is sent again, because the cluster may
-    /// have been upgraded since the CONNECT.
+    /// The will's grace for this end of the connection.
     fn final_will_grace_s(&self) -> Option<u32> {
-        if !self.has_will_grace || !self.handle.shards().uses_protocol(protocol::WILL_GRACE) {
+        if !self.has_will_grace {
             return None;
         }
         match self.ending {

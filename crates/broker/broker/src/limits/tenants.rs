@@ -434,11 +434,8 @@ impl Tenants {
         TenantKey::of(name.filter(|name| is_known(name) || is_stored(name)))
     }
 
-    /// The quota of streams for a group's tenant. 0: there is none, or older nodes would ignore it.
-    pub(crate) fn streams_max_for(&self, group: &str, cluster: &Cluster) -> u32 {
-        if cluster.protocol() < cluster::protocol::STREAM_QUOTAS {
-            return 0;
-        }
+    /// The quota of streams for a group's tenant. 0: there is none.
+    pub(crate) fn streams_max_for(&self, group: &str) -> u32 {
         let space = TopicSpace::of_stream(group, &[]);
         space.map_or(0, |space| self.config.load().of(space.name()).streams_max)
     }

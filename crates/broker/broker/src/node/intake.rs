@@ -9,8 +9,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use cluster::TenantKey;
 use cluster::proto::Timer;
-use cluster::{TenantKey, protocol};
 use config::ControlCharacters;
 use mqtt_codec::Publication;
 
@@ -135,7 +135,7 @@ impl Node {
                 .publication
                 .clone()
                 .with_message_expiry_interval(Some(seconds));
-            message.has_default_expiry = self.cluster.shards().uses_protocol(protocol::DEFAULT_EXPIRY_MARK);
+            message.has_default_expiry = true;
         }
     }
 

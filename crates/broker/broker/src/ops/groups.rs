@@ -83,7 +83,7 @@ pub(crate) fn without_backlog(node: &Node) -> Vec<(Arc<str>, Option<GroupLimit>)
     groups
         .iter()
         .map(|group| {
-            let quota = node.tenants().streams_max_for(&group.name, &node.cluster);
+            let quota = node.tenants().streams_max_for(&group.name);
             (group.name.clone(), room.limit_for(&group.name, quota))
         })
         .collect()
@@ -111,7 +111,7 @@ async fn open(node: &Node, lacking: &[(Arc<str>, Option<GroupLimit>)]) -> Result
     let streams = node.cluster.streams();
     for (group, _) in lacking.iter().filter(|(_, limit)| limit.is_none()) {
         let mut open = opening(&node.dispatcher, 0);
-        open.tenant_streams_max = node.tenants().streams_max_for(group, &node.cluster);
+        open.tenant_streams_max = node.tenants().streams_max_for(group);
         streams.open_group(group, open).await?;
     }
     Ok(())

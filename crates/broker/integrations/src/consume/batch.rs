@@ -157,7 +157,7 @@ impl<'a> Batch<'a> {
         let stored = match (&context.stream, context.fence) {
             _ if letters.is_empty() => return,
             (Some(stream), Some(fence)) => context.operator.set_aside(stream, fence, &letters).await,
-            _ => Published::Refused("dead letters need version 0.7.0 on all nodes".to_owned()),
+            _ => Published::Refused("a test stores no dead letters".to_owned()),
         };
         for fate in pending {
             match &stored {

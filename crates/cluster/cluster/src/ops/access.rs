@@ -48,19 +48,6 @@ impl Ops {
                 .await
                 .map_err(ChangeError::NoRoom)?;
         }
-        let bans_tokens = change
-            .bans
-            .iter()
-            .any(|ban| ban.kind() == cluster_proto::BanKind::Token);
-        if bans_tokens
-            && !self
-                .shards
-                .uses_protocol(cluster_state::protocol::TENANT_DELETIONS)
-        {
-            return Err(ChangeError::Refused(
-                "bans of tokens need version 0.7.0 on all nodes".to_owned(),
-            ));
-        }
         change.keeps_earlier_rules = true;
         change.now_ms = self.local.clock.now_ms();
         self.commit_everywhere(Command::ChangeAccess(change)).await

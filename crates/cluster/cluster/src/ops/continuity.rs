@@ -5,7 +5,6 @@ use metrics::{describe_gauge, gauge};
 
 use super::Ops;
 use super::access::ChangeError;
-use crate::base::protocol;
 use crate::time::Clock;
 
 impl Ops {
@@ -14,7 +13,7 @@ impl Ops {
     /// # Errors
     /// The cluster is open, has begun with another backup, or has not confirmed the change.
     pub async fn note_original(&self, original: NoteOriginal) -> Result<(), ChangeError> {
-        self.change_continuity(Command::NoteOriginal(original)).await
+        self.commit_everywhere(Command::NoteOriginal(original)).await
     }
 
     /// Ends the wait for a restore. With a time for the restored wills, the cluster replaces the
@@ -24,7 +23,7 @@ impl Ops {
     /// The cluster was opened in another way, has no original, or has not confirmed the change.
     pub async fn open(&self, will_wait_s: Option<u32>) -> Result<(), ChangeError> {
         let open = OpenCluster { will_wait_s };
-        self.change_continuity(Command::OpenCluster(open)).await
+        self.commit_everywhere(Command::OpenCluster(open)).await
     }
 
     /// Records a complete backup.
@@ -32,15 +31,7 @@ impl Ops {
     /// # Errors
     /// The cluster has not confirmed the change.
     pub async fn note_backup(&self, backup: LastBackup) -> Result<(), ChangeError> {
-        self.change_continuity(Command::NoteBackup(backup)).await
-    }
-
-    async fn change_continuity(&self, command: Command) -> Result<(), ChangeError> {
-        if !self.meta.uses_protocol(protocol::RESTORES) {
-            let reason = "this needs version 0.7.0 on all nodes: finish the upgrade";
-            return Err(ChangeError::Refused(reason.to_owned()));
-        }
-        self.commit_everywhere(command).await
+        self.commit_everywhere(Command::NoteBackup(backup)).await
     }
 
     /// The seconds since the start of the last complete backup, if there was one.

@@ -177,7 +177,7 @@ impl Joining {
         let streams = cluster.streams();
         match step {
             Step::Open(name, mut open) => {
-                open.tenant_streams_max = borrower.node.tenants().streams_max_for(&name, cluster);
+                open.tenant_streams_max = borrower.node.tenants().streams_max_for(&name);
                 streams.open_group(&name, open).await.map(drop)
             }
             Step::Close(stream) => match streams.close(&stream).await {

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use admission::Priority;
-use cluster::{fault, proto, protocol};
+use cluster::{fault, proto};
 use config::DeniedWill;
 use mqtt_codec::{ProtocolVersion, ReasonCode, Will};
 use mqtt_session::Handshake;
@@ -99,9 +99,8 @@ async fn check(
         return Ok(None);
     }
     let has_grace = has_grace(node, will.publication.topic());
-    let knows_grace = node.cluster.shards().uses_protocol(protocol::WILL_GRACE);
     let stored = proto::Will {
-        grace_s: if has_grace && knows_grace {
+        grace_s: if has_grace {
             will_grace_s(&node.config.mqtt)
         } else {
             0

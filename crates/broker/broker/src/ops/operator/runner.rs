@@ -28,7 +28,7 @@ pub struct Runner<'a> {
     pub feed: Feed,
     /// The name under which it publishes. A stream with this name does not get the messages.
     pub publisher: &'a str,
-    /// The fencing token. `None` until the cluster supports such tokens.
+    /// The fencing token. `None`: an operator tests the integration with one message.
     pub fence: Option<Fence>,
 }
 

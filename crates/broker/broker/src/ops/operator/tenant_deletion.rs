@@ -98,13 +98,6 @@ async fn remove_some(
 
 /// Records the date of the deletion, so that no integration brings earlier messages back.
 async fn record_deletion(operator: &Operator, space: &TopicSpace) -> Result<(), String> {
-    if !operator
-        .cluster()
-        .shards()
-        .uses_protocol(cluster::protocol::TENANT_DELETIONS)
-    {
-        return Ok(());
-    }
     let change = ChangeAccess {
         deletion: Some(TenantDeletion {
             tenant: space.name().to_owned(),

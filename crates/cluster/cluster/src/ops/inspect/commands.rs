@@ -7,7 +7,6 @@ use cluster_proto::{
     shard_command::Command, shard_response::Response,
 };
 use cluster_state::placement::hash_of;
-use cluster_state::protocol;
 use futures_util::future::join_all;
 
 use super::super::Ops;
@@ -72,7 +71,7 @@ impl Ops {
     /// The bar that keeps a command's repeats out of the queues, if it can have any.
     fn bar_for(&self, query: &CommandQuery) -> Option<Bar> {
         fault!(self.local.config.faults, no_bars => return None);
-        if !query.id.starts_with(REPEATABLE_ID_PREFIX) || !self.shards.uses_protocol(protocol::FENCES) {
+        if !query.id.starts_with(REPEATABLE_ID_PREFIX) {
             return None;
         }
         let receivers = if query.client.is_empty() {
