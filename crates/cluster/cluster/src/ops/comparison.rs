@@ -89,7 +89,6 @@ impl Ops {
     pub async fn compare_settings(&self, census: &Census) -> Arc<Comparison> {
         let known = self.settings.lock().digests.clone();
         let digests = census.members.iter();
-        // A census that has passed through an older node has no digests.
         let changed = digests
             .filter(|(node, _)| *node != self.local.id)
             .filter_map(|(node, numbers)| Some((*node, numbers.as_ref()?.settings_digest)))

@@ -70,7 +70,7 @@ pub struct SessionDetails {
     pub subscriptions: Vec<Subscription>,
     /// The first pending messages.
     pub queue: Vec<QueuedFacts>,
-    /// The will. Replicas of older versions report none.
+    /// The will.
     pub will: Option<WillFacts>,
 }
 

@@ -375,7 +375,7 @@ fn last_known_index(state: &MetaState, shard: u16) -> u64 {
 
 /// Creates and deletes a shared subscription, to use up one stream id. `Recover` skips the ids of
 /// lost streams only once an id was used, but the shards may have partitions of the very first
-/// streams. Version 0.3.0 may replay this log, so `Recover` itself has to keep its effect.
+/// streams. Old logs are replayed, so `Recover` itself has to keep its effect.
 fn use_first_stream_id() -> [Command; 2] {
     let changes = [
         Change::Open(OpenGroup::default()),

@@ -207,7 +207,7 @@ impl ClusterClock {
         let wall_ms = self.own.wall_ms();
         let ahead_ms = match self.dates.offset_ms() {
             Some(offset_ms) => wall_ms as i64 - self.now_ms() as i64 - offset_ms,
-            // A leader of version 0.4.0 reports only this.
+            // The cluster has no dates yet, for example because no majority has reported its clocks.
             None => self.ahead.lock().get(&this_node).map_or(0, |own| own.ahead_ms),
         };
         if ahead_ms.abs() > TOLERANCE_MS {

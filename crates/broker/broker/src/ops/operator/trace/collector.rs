@@ -103,8 +103,7 @@ impl<'a> Collector<'a> {
 
 /// The event that tells the reader that a node has stopped answering.
 fn gap(node: NodeId, at_ms: u64) -> TracedEvent {
-    let reason = "this node's packets may be missing: it does not respond, runs too many traces, or has \
-                  an older version";
+    let reason = "this node's packets may be missing: it does not respond, or runs too many traces";
     TracedEvent {
         at_ms,
         node: node.0,
