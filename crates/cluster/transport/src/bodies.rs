@@ -27,8 +27,8 @@ const KEPT_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Bodies {
     runtime: Handle,
-    /// All peers understand cuts.
-    is_enabled: AtomicBool,
+    /// Fault injection: every body travels in its call.
+    is_disabled: AtomicBool,
     hasher: hash_maps::fast::RandomState,
     /// The bodies with the times of their last use, the oldest first. There are at most 544.
     kept: Mutex<VecDeque<(Arc<Body>, Instant)>>,
@@ -46,19 +46,19 @@ impl Bodies {
     pub(crate) fn new(runtime: Handle) -> Self {
         Self {
             runtime,
-            is_enabled: AtomicBool::new(false),
+            is_disabled: AtomicBool::new(false),
             hasher: hash_maps::fast::RandomState::default(),
             kept: Mutex::default(),
         }
     }
 
-    pub(crate) fn enable(&self) {
-        self.is_enabled.store(true, Ordering::Relaxed);
+    pub(crate) fn disable(&self) {
+        self.is_disabled.store(true, Ordering::Relaxed);
     }
 
     /// Keeps these bytes for peers to read. `None`: they have to travel in their call.
     pub(crate) fn offer(self: &Arc<Self>, bytes: &[u8]) -> Option<Arc<Body>> {
-        if !self.is_enabled.load(Ordering::Relaxed) {
+        if self.is_disabled.load(Ordering::Relaxed) {
             return None;
         }
         let hash = self.hasher.hash_one(bytes);
@@ -167,8 +167,6 @@ mod tests {
     async fn the_store_is_bounded_and_keeps_only_bodies_in_use() {
         let store = Arc::new(Bodies::new(Handle::current()));
         let offer = |byte| store.offer(&vec![byte; BYTES_MAX / 2]);
-        assert!(offer(1).is_none());
-        store.enable();
         let held = offer(1).unwrap();
         let second = offer(2).unwrap().id;
         assert!(offer(3).is_none());

@@ -230,9 +230,7 @@ mod tests {
     }
 
     fn store() -> Arc<Bodies> {
-        let store = Arc::new(Bodies::new(tokio::runtime::Handle::current()));
-        store.enable();
-        store
+        Arc::new(Bodies::new(tokio::runtime::Handle::current()))
     }
 
     #[tokio::test]

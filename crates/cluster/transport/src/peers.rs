@@ -350,9 +350,10 @@ impl Peers {
         &self.inner.line
     }
 
-    /// Lets large bodies travel apart from their calls. Every peer must understand that.
-    pub fn cut_bodies(&self) {
-        self.inner.bodies.enable();
+    /// Fault injection: large bodies stay in their calls from now on.
+    #[doc(hidden)]
+    pub fn repeat_bodies(&self) {
+        self.inner.bodies.disable();
     }
 
     pub(crate) fn bodies(&self) -> &Arc<Bodies> {

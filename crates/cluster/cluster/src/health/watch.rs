@@ -63,12 +63,6 @@ struct PeerHealth {
 }
 
 impl Health {
-    /// Whether large bodies travel apart from their calls. Only a simulation turns that off.
-    fn cuts_bodies(&self) -> bool {
-        fault!(self.local.config.faults, repeats_bodies => return false);
-        true
-    }
-
     /// Keeps this node's report up to date until the node stops.
     pub(crate) async fn run_watch(&self, shards: &Shards) {
         let mut watch = HealthWatch::default();
@@ -82,9 +76,7 @@ impl Health {
                     watch.observe_disk(&self.meta, shards, limit);
                     watch.observe_replicas(self, shards, limit);
                     if let Some(peers) = &self.local.links.peers {
-                        if self.cuts_bodies() {
-                            peers.cut_bodies();
-                        }
+                        fault!(self.local.config.faults, repeats_bodies => peers.repeat_bodies());
                         watch.probe(&self.meta, peers, self.local.id, limit);
                         watch.round_trips().for_each(|(node, time)| peers.set_round_trip(node, time));
                     }
