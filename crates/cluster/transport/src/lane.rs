@@ -82,6 +82,7 @@ impl OutgoingLane {
         done: ForwardDone,
     ) -> Result<(), Vec<ForwardMessage>> {
         if self.state.lock().is_full() {
+            done(Err(PeerError::Busy));
             return Err(messages);
         }
         // Encode before taking the lock. This is possible because messages do not contain their

@@ -410,7 +410,7 @@ impl Peers {
     /// returns. Without messages, it waits for the earlier ones.
     ///
     /// # Errors
-    /// The lane is full. The messages are returned.
+    /// The lane is full. The messages are returned, and `done` has been called with `Busy`.
     ///
     /// # Panics
     /// The lane does not exist.

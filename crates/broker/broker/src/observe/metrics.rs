@@ -325,7 +325,8 @@ impl Metrics {
     pub(crate) fn not_forwarded(&self, error: &ProposeError) {
         match error {
             ProposeError::Gone => self.forward_gone.increment(1),
-            ProposeError::Busy => self.forward_refused.increment(1),
+            // `forwarded` counts it.
+            ProposeError::Busy => {}
             _ => self.forward_unknown.increment(1),
         }
     }

@@ -8,8 +8,7 @@
 use std::sync::Arc;
 
 use cluster::proto::ForwardMessage;
-use cluster::{NodeId, ProposeError};
-use parking_lot::Mutex;
+use cluster::{ForwardDone, NodeId, ProposeError};
 use smallvec::SmallVec;
 
 use crate::limits::decision::{Decision, Fault, Reply};
@@ -45,7 +44,7 @@ pub(crate) struct NodeBatch<T> {
     pub(crate) handovers: Vec<Handover>,
 }
 
-/// The work that remains when a batch is answered. It runs at most once.
+/// The work that remains when a batch is answered.
 struct PendingAnswer<T, A> {
     handovers: Vec<Handover>,
     tickets: SmallVec<T, 4>,
@@ -130,45 +129,21 @@ impl<T: Send + 'static> NodeBatch<T> {
         let count = messages.iter().map(count_of).sum();
         let qos_0 = messages.iter().filter(|message| is_qos_0(message));
         let qos_0 = qos_0.map(count_of).sum();
-        if tickets.is_empty() {
-            let sent = dispatcher
-                .cluster
-                .routes()
-                .forward(node, lane, messages, Box::new(drop));
-            dispatcher
-                .metrics
-                .forwarded(count, sent.is_err().then_some(qos_0));
-            return;
-        }
-        let waiting = PendingAnswer {
-            handovers,
-            tickets,
-            answer,
+        let done: ForwardDone = if tickets.is_empty() {
+            Box::new(drop)
+        } else {
+            let waiting = PendingAnswer {
+                handovers,
+                tickets,
+                answer,
+            };
+            let dispatcher = Arc::clone(dispatcher);
+            Box::new(move |result| waiting.settle(dispatcher, result))
         };
-        let waiting = Arc::new(Mutex::new(Some(waiting)));
-        let answered = Arc::clone(&waiting);
-        let later = Arc::clone(dispatcher);
-        let done = move |result| {
-            let waiting = answered.lock().take();
-            if let Some(waiting) = waiting {
-                waiting.settle(later, result);
-            }
-        };
-        let sent = dispatcher
-            .cluster
-            .routes()
-            .forward(node, lane, messages, Box::new(done));
+        let sent = dispatcher.cluster.routes().forward(node, lane, messages, done);
         dispatcher
             .metrics
             .forwarded(count, sent.is_err().then_some(qos_0));
-        let refused = if sent.is_err() {
-            waiting.lock().take()
-        } else {
-            None
-        };
-        if let Some(PendingAnswer { tickets, answer, .. }) = refused {
-            answer(tickets, Err(Fault::Congested));
-        }
     }
 }
 

@@ -18,7 +18,8 @@ impl Routes {
     /// or with `Gone` when it is declared down.
     ///
     /// # Errors
-    /// The queue to that node is far above its limit. The messages are returned.
+    /// The queue to that node is far above its limit. The messages are returned, and `done` has
+    /// run with `Busy`.
     pub fn forward(
         &self,
         node: NodeId,
@@ -35,7 +36,10 @@ impl Routes {
             return Ok(());
         }
         let done = Box::new(move |result: Result<(), PeerError>| {
-            done(result.map_err(|_| ProposeError::Gone));
+            done(result.map_err(|error| match error {
+                PeerError::Busy => ProposeError::Busy,
+                _ => ProposeError::Gone,
+            }));
         });
         peers.forward(node, lane_of(publisher), messages, done)
     }

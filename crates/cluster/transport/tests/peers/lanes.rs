@@ -179,15 +179,16 @@ async fn a_full_lane_returns_messages_and_removing_its_node_fails_with_gone() {
         assert_eq!(peers.is_congested(NodeId(2), LANE), expected, "after {taken} MiB");
     };
     assert_eq!(back.len(), 1);
+    assert_eq!(done.outcomes(), [Err(PeerError::Busy)]);
     assert_eq!(taken * (1 << 20), LANE_BYTES_REFUSED as u64);
     assert!(
         !peers.is_congested(NodeId(2), LANE - 1),
         "another lane is congested"
     );
     peers.forget(NodeId(2));
-    assert_eq!(done.count() as u64, taken);
+    assert_eq!(done.count() as u64, 1 + taken);
     assert!(
-        done.outcomes()
+        done.outcomes()[1..]
             .iter()
             .all(|outcome| *outcome == Err(PeerError::Gone))
     );
