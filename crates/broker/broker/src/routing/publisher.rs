@@ -505,8 +505,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             Some(place) => &mut forwards[place],
             None => {
                 let congested = dispatcher.cluster.routes().is_forward_congested(node, &self.lane);
-                forwards.push(NodeBatch::new(node, congested));
-                forwards.last_mut().expect("one was pushed a line above")
+                forwards.push_mut(NodeBatch::new(node, congested))
             }
         };
         let is_qos_0 = pending.message.qos == QoS::AtMostOnce;
