@@ -42,6 +42,11 @@ impl Origin {
     }
 }
 
+/// Properties in the form in which a message stores them.
+pub(crate) fn wire_of(properties: &MessageProperties) -> Bytes {
+    mqtt_codec::Publication::from_parts(TopicName::empty(), properties, Bytes::new()).properties_wire()
+}
+
 /// The first bits of SHA-256.
 pub(crate) fn short_hash(bytes: &[u8]) -> u64 {
     let hash = digest(&SHA256, bytes);

@@ -9,11 +9,10 @@ use broker::operator::NewMessage;
 use bytes::Bytes;
 use cluster::proto::{Publication, StreamRecord};
 use mqtt_codec::MessageProperties;
-use mqtt_topic::TopicName;
 use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
 
 use super::Record;
-use crate::message::Message;
+use crate::message::{Message, wire_of};
 
 const ID_PROPERTY: &str = "receipt-id";
 /// The property that holds the record's key, percent-encoded. Empty if the record has no key.
@@ -91,10 +90,6 @@ pub(super) fn read(letter: &Message, publisher: &str, now_ms: u64) -> Letter {
 fn with_last(mut properties: MessageProperties, name: &str, value: &str) -> Bytes {
     properties.user_properties.push((name.into(), value.into()));
     wire_of(&properties)
-}
-
-fn wire_of(properties: &MessageProperties) -> Bytes {
-    mqtt_codec::Publication::from_parts(TopicName::empty(), properties, Bytes::new()).properties_wire()
 }
 
 #[cfg(test)]

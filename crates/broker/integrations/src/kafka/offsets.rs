@@ -260,10 +260,21 @@ fn move_back(client: &Client, offsets: &TopicPartitionList) -> bool {
 
 fn list_at((topic, partition): &Partition, offset: u64, metadata: &str) -> KafkaResult<TopicPartitionList> {
     let mut list = TopicPartitionList::new();
-    let mut element = list.add_partition(topic, *partition);
+    add_offset(&mut list, topic, *partition, offset, metadata)?;
+    Ok(list)
+}
+
+pub(super) fn add_offset(
+    list: &mut TopicPartitionList,
+    topic: &str,
+    partition: i32,
+    offset: u64,
+    metadata: &str,
+) -> KafkaResult<()> {
+    let mut element = list.add_partition(topic, partition);
     element.set_offset(Offset::Offset(offset as i64))?;
     element.set_metadata(metadata);
-    Ok(list)
+    Ok(())
 }
 
 fn partition_of(element: &TopicPartitionListElem<'_>) -> Partition {

@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use cluster::proto::Publication;
 use mqtt_codec::MessageProperties;
-use mqtt_topic::TopicName;
 use rdkafka::Message as _;
 use rdkafka::message::{BorrowedMessage, Header, Headers, OwnedHeaders};
 
 use crate::consume::Record;
-use crate::message::Message;
+use crate::message::{Message, wire_of};
 use crate::shape::is_unprintable;
 
 /// Headers with this prefix are Flotilla's. A device's property of such a name gets it once more.
@@ -72,10 +71,9 @@ pub(super) fn record_of(record: &BorrowedMessage<'_>, retain: bool, now_ms: u64)
     }
     let client = headers.iter().find(|header| header.key == "mqtt-client");
     let client = client.and_then(|header| text_of(header.value?));
-    let properties = mqtt_codec::Publication::from_parts(TopicName::empty(), &properties, Bytes::new());
     let content = Publication {
         payload: Bytes::copy_from_slice(record.payload().unwrap_or_default()),
-        properties: properties.properties_wire(),
+        properties: wire_of(&properties),
         publisher: client.unwrap_or_default().to_owned(),
         retain,
         ..Publication::default()

@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use cluster::proto::ConsumerOffset;
+use rdkafka::TopicPartitionList;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::KafkaResult;
-use rdkafka::{Offset, TopicPartitionList};
 
 use super::observer::Observer;
+use super::offsets::add_offset;
 
 /// Time limit for each request. A backup does not wait long for a Kafka that is away.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -44,13 +45,9 @@ pub(super) fn commit(
     let partitions = partitions_of(client, topics)?;
     let mut list = TopicPartitionList::new();
     for saved in offsets {
-        if partitions
-            .find_partition(&saved.topic, saved.partition as i32)
-            .is_some()
-        {
-            let mut element = list.add_partition(&saved.topic, saved.partition as i32);
-            element.set_offset(Offset::Offset(saved.offset as i64))?;
-            element.set_metadata(&saved.metadata);
+        let partition = saved.partition as i32;
+        if partitions.find_partition(&saved.topic, partition).is_some() {
+            add_offset(&mut list, &saved.topic, partition, saved.offset, &saved.metadata)?;
         }
     }
     if list.count() == 0 {
