@@ -129,14 +129,8 @@ impl<T: Tenant> Queue<T> {
     /// # Errors
     /// The wait is, or would be, too long.
     pub async fn turn(&self, tenant: T, priority: Priority) -> Result<Turn<T>, TurnedAway> {
-        if let Some(turn) = self.try_turn(tenant) {
-            return Ok(turn);
-        }
-        let mut waiter = self.join(tenant, priority);
-        match timeout(PATIENCE, &mut waiter.granted).await {
-            Ok(Ok(())) => Ok(Turn(self.clone(), tenant)),
-            _ => Err(TurnedAway),
-        }
+        let waited = timeout(PATIENCE, self.wait(tenant, priority)).await;
+        waited.unwrap_or(Err(TurnedAway))
     }
 
     /// Waits for a slot beyond [`PATIENCE`]. The caller has to limit the duration of each turn.
@@ -144,10 +138,14 @@ impl<T: Tenant> Queue<T> {
     /// # Errors
     /// The queue is full.
     pub async fn patient_turn(&self, tenant: T) -> Result<Turn<T>, TurnedAway> {
+        self.wait(tenant, Priority::Begun).await
+    }
+
+    async fn wait(&self, tenant: T, priority: Priority) -> Result<Turn<T>, TurnedAway> {
         if let Some(turn) = self.try_turn(tenant) {
             return Ok(turn);
         }
-        let mut waiter = self.join(tenant, Priority::Begun);
+        let mut waiter = self.join(tenant, priority);
         (&mut waiter.granted).await.map_err(|_| TurnedAway)?;
         Ok(Turn(self.clone(), tenant))
     }
