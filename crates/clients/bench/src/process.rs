@@ -1,9 +1,10 @@
 //! CPU time and resident memory of a process on this machine.
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::Context;
+use procfs_core::FromRead;
+use procfs_core::process::{Io, StatM, Status};
 
 /// Resource use of a process at one time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,15 +29,15 @@ pub(crate) struct RunSample {
 /// Reads the resource use of a process.
 pub(crate) fn sample(pid: u32) -> anyhow::Result<ProcessSample> {
     let cpu = cpu_time(pid).with_context(|| format!("cannot read the CPU time of process {pid}"))?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))
+    let pages = StatM::from_file(format!("/proc/{pid}/statm"))
         .with_context(|| format!("cannot read the memory of process {pid}"))?;
+    let status = Status::from_file(format!("/proc/{pid}/status")).ok();
+    let io = Io::from_file(format!("/proc/{pid}/io")).ok();
     Ok(ProcessSample {
         cpu_seconds: cpu.as_secs_f64(),
-        resident_bytes: number(&status, "VmRSS:").unwrap_or(0) * 1024,
-        resident_bytes_peak: number(&status, "VmHWM:").unwrap_or(0) * 1024,
-        written_bytes: fs::read_to_string(format!("/proc/{pid}/io"))
-            .ok()
-            .and_then(|io| number(&io, "write_bytes:")),
+        resident_bytes: pages.resident * rustix::param::page_size() as u64,
+        resident_bytes_peak: status.and_then(|status| status.vmhwm).unwrap_or(0) * 1024,
+        written_bytes: io.map(|io| io.write_bytes),
     })
 }
 
@@ -50,12 +51,6 @@ fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
 #[cfg(not(target_os = "linux"))]
 fn cpu_time(_: u32) -> anyhow::Result<Duration> {
     anyhow::bail!("`flotilla bench` measures processes only on Linux: run it there")
-}
-
-/// The number in the line with this name.
-fn number(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -72,5 +67,6 @@ mod tests {
     fn this_process_has_cpu_time_and_resident_memory() {
         let own = sample(std::process::id()).unwrap();
         assert!(own.cpu_seconds > 0.0 && own.resident_bytes > 0, "{own:?}");
+        assert!(own.resident_bytes_peak > own.resident_bytes / 2, "{own:?}");
     }
 }

@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use procfs_core::{FromRead, ProcessCGroups};
+
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// A control group with a limit on its memory.
@@ -111,22 +113,17 @@ fn charged(usage: &str, stat: &str, version: &Version) -> Option<u64> {
 }
 
 /// Folders that may have a memory limit: those of the process's own group and of its ancestors.
-/// `groups` is the text of `/proc/self/cgroup`, with lines `hierarchy:controllers:path`. A line
-/// without controllers is of version 2.
+/// `groups` is the text of `/proc/self/cgroup`. A group without controllers is of version 2.
 fn folders(groups: &str) -> Vec<(&'static Version, PathBuf)> {
     let mut folders = Vec::new();
-    for line in groups.lines() {
-        let mut parts = line.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
-            continue;
-        };
-        let version = match controllers {
-            "" => &VERSION_2,
-            _ if controllers.split(',').any(|name| name == "memory") => &VERSION_1,
+    for own in ProcessCGroups::from_read(groups.as_bytes()).into_iter().flatten() {
+        let version = match &own.controllers[..] {
+            [] => &VERSION_2,
+            names if names.iter().any(|name| name == "memory") => &VERSION_1,
             _ => continue,
         };
         let root = Path::new(ROOT).join(version.folder);
-        let above = Path::new(path.trim_start_matches('/')).ancestors();
+        let above = Path::new(own.pathname.trim_start_matches('/')).ancestors();
         folders.extend(above.map(|group| (version, root.join(group))));
     }
     folders

@@ -2,19 +2,23 @@
 
 use std::fs;
 
+use procfs_core::FromRead;
+use procfs_core::process::StatM;
+
 /// Resident memory of this process in bytes; `None` if the system does not report it.
 pub(crate) fn resident_bytes() -> Option<u64> {
-    kilobytes(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
+    let pages = StatM::from_file("/proc/self/statm").ok()?.resident;
+    Some(pages * rustix::param::page_size() as u64)
 }
 
 /// Memory of the machine in bytes.
 pub(super) fn machine_bytes() -> Option<u64> {
-    kilobytes(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:")
+    total_bytes(&fs::read_to_string("/proc/meminfo").ok()?)
 }
 
-/// Value of a line in a kernel file that counts in kB, in bytes.
-fn kilobytes(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+/// `procfs_core::Meminfo` would refuse the file of a sandbox such as gVisor, which lacks other lines.
+fn total_bytes(meminfo: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kilobytes: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kilobytes * 1024)
 }
@@ -30,11 +34,11 @@ mod tests {
     }
 
     #[test]
-    fn kilobytes_are_converted_to_bytes() {
+    fn machine_memory_needs_only_its_own_line() {
         assert_eq!(
-            kilobytes("Name:\tx\nVmRSS:\t    12 kB\n", "VmRSS:"),
+            total_bytes("MemTotal:   12 kB\nMemFree:   3 kB\n"),
             Some(12 * 1024)
         );
-        assert_eq!(kilobytes("", "VmRSS:"), None);
+        assert_eq!(total_bytes(""), None);
     }
 }
