@@ -200,16 +200,13 @@ mod tests {
         let mut latin = lines(b"{}\n{\"topic\":\"h\xe4fen\"}\n");
         latin.next_line().unwrap();
         let error = latin.next_line().err().unwrap().to_string();
-        assert!(
-            error.starts_with("a.jsonl, line 2: this is WINDOWS-1252"),
-            "{error}"
-        );
+        assert!(error.starts_with("a.jsonl, line 2: this is not UTF-8"), "{error}");
         let error = lines(b"\xff\xfe{\0}\0\n\0")
             .next_line()
             .err()
             .unwrap()
             .to_string();
-        assert!(error.starts_with("a.jsonl, line 1: this is UTF-16"), "{error}");
+        assert!(error.starts_with("a.jsonl, line 1: this is not UTF-8"), "{error}");
     }
 
     #[test]

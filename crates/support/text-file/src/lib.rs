@@ -1,8 +1,8 @@
 //! Reads text files as saved by editors, Windows and spreadsheets. Byte-order marks are removed,
 //! and line ends become line feeds.
 //!
-//! Text that is not UTF-8 is refused. The error names the line, the likely encoding and the command
-//! that converts the file.
+//! A file is in UTF-8, unless it starts with the byte-order mark of UTF-16. Anything else is refused,
+//! and the error names the line.
 //!
 //! [`StagedFile`] writes files, so that a failure never leaves a part of one. [`escape`] makes
 //! text from others safe to show.
@@ -19,9 +19,6 @@ pub use staged::{NewFileMode, StagedFile, SyncedFile};
 
 /// Maximum size of a file in bytes.
 pub const BYTES_MAX: u64 = 256 << 20;
-
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-const UTF_16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
 /// A file that cannot be read as text.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +48,7 @@ pub enum FileError {
     Encoding {
         /// The file.
         path: PathBuf,
-        /// The line and the likely encoding.
+        /// The line.
         source: EncodingError,
     },
 }
@@ -59,19 +56,18 @@ pub enum FileError {
 /// Bytes that are not UTF-8 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "line {line}: this is {encoding}, not UTF-8. Save the file as UTF-8, or convert it: iconv -f {encoding} -t UTF-8"
+    "line {line}: this is not UTF-8 text. Save the file as UTF-8, or convert it: iconv -f ENCODING -t UTF-8, \
+     where ENCODING is often WINDOWS-1252 or UTF-16"
 )]
 pub struct EncodingError {
     /// The line number, counted from 1.
     pub line: usize,
-    /// The likely encoding, by a name that `iconv` accepts.
-    pub encoding: &'static str,
 }
 
 /// Reads a text from a file or a pipe.
 ///
 /// # Errors
-/// The file cannot be opened, is too large, or is not UTF-8.
+/// The file cannot be opened, is too large, or has another encoding.
 pub fn read(path: &Path) -> Result<String, FileError> {
     let bytes = read_to_end(path)?;
     decode(&bytes).map_err(|source| FileError::Encoding {
@@ -84,7 +80,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 /// second read would find it empty.
 ///
 /// # Errors
-/// The path is not a regular file, or the file cannot be opened, is too large, or is not UTF-8.
+/// The path is not a regular file, or the file cannot be opened, is too large, or has another encoding.
 pub fn read_regular(path: &Path) -> Result<String, FileError> {
     ensure_regular(path)?;
     read(path)
@@ -133,24 +129,17 @@ pub fn read_at_most(source: impl Read, bytes_max: u64) -> io::Result<Option<Vec<
 /// Decodes the content of a file.
 ///
 /// # Errors
-/// The bytes are not UTF-8.
+/// The bytes have another encoding, or are binary data.
 pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
-    let refused = |at: usize, encoding| EncodingError {
-        line: 1 + bytes[..at].iter().filter(|byte| **byte == b'\n').count(),
-        encoding,
-    };
-    if UTF_16_MARKS.iter().any(|mark| bytes.starts_with(mark)) {
-        return Err(refused(0, "UTF-16"));
-    }
-    // ASCII text in UTF-16 has a 0 in every other byte, even without a byte-order mark.
-    if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
-        return Err(refused(at, if at == 0 { "UTF-16BE" } else { "UTF-16LE" }));
-    }
-    let bytes_of_text = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes);
-    let skipped = bytes.len() - bytes_of_text.len();
-    let text = std::str::from_utf8(bytes_of_text)
-        .map_err(|error| refused(skipped + error.valid_up_to(), "WINDOWS-1252"))?;
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    // Zero bytes are valid UTF-8, but only binary data and UTF-16 without a mark have them.
+    let is_wrong =
+        |character| character == '\0' || (is_malformed && character == char::REPLACEMENT_CHARACTER);
+    if let Some(at) = text.find(is_wrong) {
+        let line = 1 + text[..at].matches('\n').count();
+        return Err(EncodingError { line });
+    }
     // Concatenated files have byte-order marks at later lines.
     Ok(text.replace("\n\u{feff}", "\n"))
 }
@@ -168,9 +157,15 @@ pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 mod tests {
     use super::*;
 
+    const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+    fn utf_16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(order).collect()
+    }
+
     #[test]
     fn line_ends_and_byte_order_marks_do_not_change_the_text() {
-        let clean = "first\nsecond: ü\n\nlast\n";
+        let clean = "first\nsecond: ü \u{fffd} 🔧\n\nlast\n";
         let windows = clean.replace('\n', "\r\n");
         let old_mac = clean.replace('\n', "\r");
         for saved in [clean, &windows, &old_mac] {
@@ -179,21 +174,25 @@ mod tests {
             assert_eq!(decode(&marked).unwrap(), clean);
             let joined = marked.repeat(2);
             assert_eq!(decode(&joined).unwrap(), clean.repeat(2));
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let marked = utf_16(&format!("\u{feff}{saved}"), order);
+                assert_eq!(decode(&marked).unwrap(), clean);
+                assert_eq!(decode(&marked.repeat(2)).unwrap(), clean.repeat(2));
+            }
         }
     }
 
     #[test]
     fn other_encodings_are_refused_with_their_line() {
-        let utf_16 = |text: &str, mark: bool| -> Vec<u8> {
-            let units = mark.then_some(0xfeff).into_iter().chain(text.encode_utf16());
-            units.flat_map(u16::to_le_bytes).collect()
-        };
-        let refused = |bytes: &[u8]| decode(bytes).unwrap_err();
-        assert_eq!(refused(&utf_16("a\nb", true)).encoding, "UTF-16");
-        assert_eq!(refused(&utf_16("a\nb", false)).encoding, "UTF-16LE");
-        assert_eq!(refused(b"\0a").encoding, "UTF-16BE");
-        let latin = refused(b"one\r\ntwo\r\nM\xfcller\r\n");
-        assert_eq!((latin.line, latin.encoding), (3, "WINDOWS-1252"));
+        let line = |bytes: &[u8]| decode(bytes).unwrap_err().line;
+        assert_eq!(line(&utf_16("a\nb", u16::to_le_bytes)), 1);
+        assert_eq!(line(&utf_16("a\nb", u16::to_be_bytes)), 1);
+        assert_eq!(line(b"one\r\ntwo\r\nM\xfcller\r\n"), 3);
+        assert_eq!(line(b"one\rM\xfcller\r"), 2);
+        // UTF-16 that ends within a character, UTF-32, and gzip.
+        assert_eq!(line(b"\xff\xfea\0\n\0b"), 2);
+        assert_eq!(line(b"\xff\xfe\0\0a\0\0\0"), 1);
+        assert_eq!(line(b"\x1f\x8b\x08\0"), 1);
     }
 
     #[test]

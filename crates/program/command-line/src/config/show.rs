@@ -336,7 +336,7 @@ The admin listener has TLS only with `admin.cert`. If it is bound beyond loopbac
 
 | file | accepted | refused |
 | --- | --- | --- |
-| text: configuration, users, rules, tokens, secrets, backups | UTF-8 with or without a byte-order mark, any line ends, trailing blanks | UTF-16 and Latin-1; the error has the line and an `iconv` command |
+| text: configuration, users, rules, tokens, secrets, backups | UTF-8 with or without a byte-order mark, UTF-16 with one, any line ends, trailing blanks | other encodings, such as Latin-1, and UTF-16 in backups and keys for JWTs; the error has the line and an `iconv` command |
 | API tokens | one per line; `#` starts a comment | a file without any token, since the API would then be open to everybody on this machine |
 | shared secret for `HS256` | one line of text, or binary data; blanks and line ends around it are ignored | quotes, `NAME=`, comments, and public data such as key sets, public keys and addresses |
 | certificates, private keys, revocation lists | PEM, also several in one file or with missing line ends | encrypted keys, DER, PKCS #12, a chain in the wrong order, a key that does not match; the error has an `openssl` command |

@@ -41,7 +41,7 @@ pub enum KeysError {
     )]
     NotSecret,
     /// The text is not UTF-8.
-    #[error("the text is not UTF-8")]
+    #[error("the text is not UTF-8. Save the file as UTF-8, or convert it: iconv -f UTF-16 -t UTF-8")]
     Encoding,
     /// The secret has several lines.
     #[error("a secret is a single line without comments, but the file has {0} lines")]
