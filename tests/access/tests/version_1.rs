@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use access::der::{EXPLICIT_0, EXPLICIT_3, Elements, SEQUENCE, element};
 use anyhow::{Context, Result, ensure};
 use harness::{BrokerOptions, Certificate, Client, ConnectOptions};
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair, SerialNumber, SigningKey, date_time_ymd};
@@ -14,6 +13,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme, SupportedProtocolVersion};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use x509_parser::asn1_rs::{Any, BitString, Class, FromDer, Sequence, ToDer};
 
 use crate::certificates::authority;
 use crate::common::*;
@@ -39,20 +39,19 @@ fn named(name: &str, serial: u64) -> Result<CertificateParams> {
 fn version_1(authority: &Authority, params: CertificateParams) -> Result<Own> {
     let key = KeyPair::generate()?;
     let made = params.signed_by(&key, authority)?;
-    let der = made.der();
-    let content = Elements::new(der).expect(SEQUENCE).context("a certificate")?;
-    let mut parts = Elements::new(content);
-    let fields = parts.expect(SEQUENCE).context("what is signed")?;
-    let algorithm = parts.expect(SEQUENCE).context("an algorithm")?;
-    let kept: Vec<u8> = Elements::new(fields)
-        .filter(|(tag, _)| !matches!(*tag, EXPLICIT_0 | EXPLICIT_3))
-        .flat_map(|(tag, field)| element(tag, &[field]))
-        .collect();
-    let signed = element(SEQUENCE, &[&kept]);
-    let signature = authority.key().sign(&signed)?;
-    let signature = element(0x03, &[&[0], &signature]);
+    let (_, parts) = Vec::<Any<'_>>::from_der(made.der())?;
+    let all_fields = parts[0].to_der_vec()?;
+    let mut kept = Vec::new();
+    for field in Vec::<Any<'_>>::from_der(&all_fields)?.1 {
+        if field.class() == Class::Universal {
+            field.write_der(&mut kept)?;
+        }
+    }
+    let signed = Sequence::new(kept.into()).to_der_vec()?;
+    let signature = BitString::new(0, &authority.key().sign(&signed)?).to_der_vec()?;
+    let content = [signed, parts[1].to_der_vec()?, signature].concat();
     Ok(Own {
-        certificate: element(SEQUENCE, &[&signed, &element(SEQUENCE, &[algorithm]), &signature]),
+        certificate: Sequence::new(content.into()).to_der_vec()?,
         key,
     })
 }

@@ -6,7 +6,6 @@ mod base64;
 mod certificate;
 mod cidr;
 mod client_id;
-pub mod der;
 pub mod failure_budget;
 pub mod http_auth;
 pub mod jwt;

@@ -5,6 +5,7 @@ mod authorities;
 mod blocks;
 mod chain;
 mod defects;
+mod der;
 mod fields;
 mod other_format;
 mod pair;

@@ -3,9 +3,8 @@
 
 use std::path::Path;
 
-use access::der::SEQUENCE;
-
 use crate::blocks::Block;
+use crate::der::SEQUENCE;
 
 /// First bytes of a Java key store.
 const JAVA_KEY_STORE: &[u8] = &[0xFE, 0xED, 0xFE, 0xED];

@@ -4,11 +4,15 @@
 //!
 //! webpki gets a copy of version 3 without that mark. The signature is verified over the original.
 
-use access::der::{EXPLICIT_3, Elements, INTEGER, SEQUENCE, element};
 use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
+use x509_parser::asn1_rs::{Any, ToDer};
 
+use crate::der::{SEQUENCE, elements, sequence, split};
+
+/// The tag of the serial number, which is the first field in version 1.
+const INTEGER: u8 = 0x02;
 /// `[0] INTEGER 2`, which denotes version 3. Certificates of version 1 have no such field.
 const VERSION_3: &[u8] = &[0xA0, 0x03, 0x02, 0x01, 0x02];
 /// The object identifier of the extension `basicConstraints`.
@@ -30,25 +34,23 @@ pub(crate) struct Rewritten {
 impl Rewritten {
     /// `None` if the certificate needs no copy, or is malformed.
     pub(crate) fn parse(der: &[u8]) -> Option<Self> {
-        let content = Elements::new(der).expect(SEQUENCE)?;
-        let mut parts = Elements::new(content);
-        let fields = parts.expect(SEQUENCE)?;
-        let (first, _) = Elements::new(fields).next()?;
-        let re_encoded = if first == INTEGER {
-            element(SEQUENCE, &[VERSION_3, fields])
+        let (content, _) = split(SEQUENCE, der)?;
+        let (fields, signature) = split(SEQUENCE, content)?;
+        let re_encoded = if split(INTEGER, fields).is_some() {
+            sequence(&[VERSION_3, fields])?
         } else if has_ca_mark(fields) == Some(true) {
-            element(SEQUENCE, &[&without_ca_mark(fields)?])
+            sequence(&[&without_ca_mark(fields)?])?
         } else {
             return None;
         };
         // Accept only the shortest encoding; otherwise one certificate could have several
         // fingerprints.
-        if element(SEQUENCE, &[content]) != der {
+        if sequence(&[content])? != der {
             return None;
         }
         Some(Self {
-            copy: element(SEQUENCE, &[&re_encoded, parts.rest()]).into(),
-            signed: content[..content.len() - parts.rest().len()].to_vec(),
+            copy: sequence(&[&re_encoded, signature])?.into(),
+            signed: content[..content.len() - signature.len()].to_vec(),
             re_encoded,
         })
     }
@@ -65,32 +67,40 @@ impl Rewritten {
     }
 }
 
+/// The extensions in a field of a certificate. `None` unless the field is `[3]`.
+fn extensions<'a>(field: &Any<'a>) -> Option<Vec<Any<'a>>> {
+    if field.header.raw_tag()? != [0xA3] {
+        return None;
+    }
+    elements(split(SEQUENCE, field.data)?.0)
+}
+
 /// Whether the fields of a certificate have `CA:TRUE`. `None` if they lack basic constraints.
 fn has_ca_mark(fields: &[u8]) -> Option<bool> {
-    let (_, field) = Elements::new(fields).find(|(tag, _)| *tag == EXPLICIT_3)?;
-    let mut extensions = Elements::new(Elements::new(field).expect(SEQUENCE)?);
-    let (_, extension) = extensions.find(|(_, extension)| extension.starts_with(BASIC_CONSTRAINTS))?;
-    let (_, value) = Elements::new(extension).last()?;
-    Some(Elements::new(value).expect(SEQUENCE)?.starts_with(TRUE))
+    let all = elements(fields)?.iter().find_map(extensions)?;
+    let constraints = all.iter().find(|one| one.data.starts_with(BASIC_CONSTRAINTS))?;
+    let value = elements(constraints.data)?.pop()?;
+    Some(split(SEQUENCE, value.data)?.0.starts_with(TRUE))
 }
 
 /// The fields of a certificate, with `CA:FALSE` as its basic constraints.
 fn without_ca_mark(fields: &[u8]) -> Option<Vec<u8>> {
+    let no_ca = [BASIC_CONSTRAINTS, NO_CA].concat();
     let mut rewritten = Vec::new();
-    for (tag, field) in Elements::new(fields) {
-        if tag != EXPLICIT_3 {
-            rewritten.extend(element(tag, &[field]));
+    for field in elements(fields)? {
+        let Some(all) = extensions(&field) else {
+            field.write_der(&mut rewritten).ok()?;
             continue;
-        }
-        let mut extensions = Vec::new();
-        for (tag, extension) in Elements::new(Elements::new(field).expect(SEQUENCE)?) {
-            if extension.starts_with(BASIC_CONSTRAINTS) {
-                extensions.extend(element(tag, &[BASIC_CONSTRAINTS, NO_CA]));
-            } else {
-                extensions.extend(element(tag, &[extension]));
+        };
+        let mut list = Vec::new();
+        for mut extension in all {
+            if extension.data.starts_with(BASIC_CONSTRAINTS) {
+                extension.data = &no_ca;
             }
+            extension.write_der(&mut list).ok()?;
         }
-        rewritten.extend(element(EXPLICIT_3, &[&element(SEQUENCE, &[&extensions])]));
+        let list = sequence(&[&list])?;
+        Any::new(field.header, &list).write_der(&mut rewritten).ok()?;
     }
     Some(rewritten)
 }

@@ -1,12 +1,12 @@
 //! The role of a certificate in a file of CAs, and the limits that a CA sets for itself.
 
-use access::der::{Elements, SEQUENCE};
 use rustls_pki_types::{CertificateDer, DnsName};
 use webpki::EndEntityCert;
 use x509_parser::prelude::{GeneralName, GeneralSubtree, ParsedExtension};
 use x509_parser::prelude::{X509Certificate, X509Extension, X509Version};
 use x509_parser::public_key::PublicKey;
 
+use crate::der::{SEQUENCE, split};
 use crate::fields::{common_name, parse};
 use crate::signature::algorithms;
 use crate::validity::shown_name;
@@ -169,8 +169,8 @@ fn has_supported_key(certificate: &X509Certificate<'_>) -> bool {
     if matches!(key.parsed(), Ok(PublicKey::RSA(rsa)) if rsa.key_size() < RSA_BITS_MIN) {
         return false;
     }
-    let fields = Elements::new(key.raw).expect(SEQUENCE).unwrap_or_default();
-    let kind = Elements::new(fields).expect(SEQUENCE);
+    let (fields, _) = split(SEQUENCE, key.raw).unwrap_or_default();
+    let kind = split(SEQUENCE, fields).map(|(kind, _)| kind);
     let mut known = algorithms().iter();
     known.any(|algorithm| Some(algorithm.public_key_alg_id().as_ref()) == kind)
 }

@@ -3,10 +3,11 @@
 
 use std::sync::LazyLock;
 
-use access::der::{Elements, SEQUENCE};
 use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
 use webpki::RawPublicKeyEntity;
+
+use crate::der::{SEQUENCE, split};
 
 const BIT_STRING: u8 = 0x03;
 
@@ -36,15 +37,16 @@ pub struct Signed<'a> {
 impl<'a> Signed<'a> {
     /// Returns `None` if the object is malformed.
     pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let content = Elements::new(der).expect(SEQUENCE)?;
-        let mut parts = Elements::new(content);
-        let fields = parts.expect(SEQUENCE)?;
+        let (content, _) = split(SEQUENCE, der)?;
+        let (fields, after_fields) = split(SEQUENCE, content)?;
+        let (algorithm, after_algorithm) = split(SEQUENCE, after_fields)?;
+        let (bits, _) = split(BIT_STRING, after_algorithm)?;
         Some(Self {
-            message: &content[..content.len() - parts.rest().len()],
+            message: &content[..content.len() - after_fields.len()],
             fields,
-            algorithm: parts.expect(SEQUENCE)?,
+            algorithm,
             // The first byte counts unused bits.
-            signature: parts.expect(BIT_STRING)?.strip_prefix(&[0])?,
+            signature: bits.strip_prefix(&[0])?,
         })
     }
 

@@ -1,14 +1,15 @@
 //! Files as tools write them and people damage them. Each is read, or refused with the cause and
 //! the command that fixes it.
 
-use access::der::{EXPLICIT_0, EXPLICIT_3, Elements, SEQUENCE, element};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use rustls::crypto::CryptoProvider;
 use tempfile::TempDir;
+use x509_parser::asn1_rs::{Class, ToDer};
 
 use super::*;
+use crate::der::{SEQUENCE, elements, sequence, split};
 
 /// A server certificate with the authority that signed it.
 struct SignedCertificate {
@@ -189,7 +190,7 @@ fn other_formats_are_refused_with_the_command_that_converts_them() {
             made.certificate.clone().into_bytes(),
             "the file has no private key, but `CERTIFICATE`",
         ),
-        ("h.key", utf_16, "line 1: this is UTF-16LE"),
+        ("h.key", utf_16, "line 1: this is not UTF-8"),
     ] {
         let error = file(&folder, name, bytes).private_key().unwrap_err().to_string();
         assert!(
@@ -255,13 +256,35 @@ fn version_1_certificates_are_recognized_and_accepted_with_their_key() {
     assert!(!is_version_1(&der));
     // Version 1 certificates have neither a version field nor extensions. The signature is not
     // checked here.
-    let mut parts = Elements::new(Elements::new(&der).expect(SEQUENCE).unwrap());
-    let fields = Elements::new(parts.expect(SEQUENCE).unwrap());
-    let kept = fields.filter(|(tag, _)| !matches!(*tag, EXPLICIT_0 | EXPLICIT_3));
-    let kept: Vec<u8> = kept.flat_map(|(tag, field)| element(tag, &[field])).collect();
-    let old = element(SEQUENCE, &[&element(SEQUENCE, &[&kept]), parts.rest()]);
+    let (fields, signature) = split(SEQUENCE, split(SEQUENCE, &der).unwrap().0).unwrap();
+    let mut kept = elements(fields).unwrap();
+    kept.retain(|field| field.class() == Class::Universal);
+    let kept: Vec<u8> = kept
+        .iter()
+        .flat_map(|field| field.to_der_vec().unwrap())
+        .collect();
+    let old = sequence(&[&sequence(&[&kept]).unwrap(), signature]).unwrap();
     assert!(is_version_1(&old));
     let chain = file(&folder, "1.pem", block("CERTIFICATE", &STANDARD.encode(&old)));
     let key = file(&folder, "1.key", made.key.serialize_pem());
     assert!(certified_key(&chain, &key, &provider()).is_ok());
+}
+
+#[test]
+fn malformed_certificates_are_not_rewritten() {
+    let is_rewritten = |der: &[u8]| rewritten::Rewritten::parse(der).is_some();
+    assert!(is_rewritten(b"\x30\x05\x30\x03\x02\x01\x07"));
+    for (der, defect) in [
+        (&b"\x30\x05\x30\x03\x02\x01"[..], "cut off"),
+        (b"\x30\x05\x30\x03\x02\x01\x07\0", "a byte after the end"),
+        (b"\x30\x81\x05\x30\x03\x02\x01\x07", "a needlessly long length"),
+        (b"\x30\x80\x30\x03\x02\x01\x07\0\0", "no length"),
+        (b"\x30\x05\xb0\x03\x02\x01\x07", "another class"),
+        (
+            b"\x30\x0a\x30\x88\xff\xff\xff\xff\xff\xff\xff\xff",
+            "the largest length",
+        ),
+    ] {
+        assert!(!is_rewritten(der), "{defect}");
+    }
 }

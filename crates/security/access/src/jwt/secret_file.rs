@@ -1,8 +1,9 @@
 //! Extracts the shared secret for HMAC from a file, and refuses content that cannot be a secret.
 
+use x509_parser::asn1_rs::{Any, FromDer};
+
 use super::KeysError;
 use crate::base64::{decode, decode_bare, decode_url};
-use crate::der::{Elements, INTEGER, SEQUENCE};
 use crate::secret_text::secret_mistake;
 
 const PEM_MARK: &[u8] = b"-----BEGIN ";
@@ -82,12 +83,13 @@ fn encodes_public(text: &str) -> bool {
 /// Whether bytes look like a key in DER: a SEQUENCE as long as the file, which starts with a
 /// SEQUENCE or an INTEGER.
 fn is_key_in_der(bytes: &[u8]) -> bool {
-    let mut elements = Elements::new(bytes);
-    let Some(content) = elements.expect(SEQUENCE) else {
+    const SEQUENCE: u8 = 0x30;
+    const INTEGER: u8 = 0x02;
+    let ([SEQUENCE, ..], Ok((rest, key))) = (bytes, Any::from_der(bytes)) else {
         return false;
     };
-    let is_whole = elements.rest().is_empty() || !bytes.is_ascii();
-    is_whole && matches!(Elements::new(content).next(), Some((SEQUENCE | INTEGER, _)))
+    let is_whole = rest.is_empty() || !bytes.is_ascii();
+    is_whole && matches!(key.data, [SEQUENCE | INTEGER, ..]) && Any::from_der(key.data).is_ok()
 }
 
 /// Whether bytes are text in UTF-16 or Latin-1. UTF-16 has a byte-order mark, or a zero byte next

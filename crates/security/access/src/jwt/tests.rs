@@ -7,10 +7,13 @@ use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RSA_PKCS1_SHA256, RsaKeyPair,
 };
 use serde_json::json;
+use x509_parser::asn1_rs::{Any, FromDer, Header, ToDer};
 
 use super::*;
 use crate::base64::{encode, encode_url};
 
+const INTEGER: u8 = 0x02;
+const SEQUENCE: u8 = 0x30;
 const NOW: u64 = 1_800_000_000;
 const SECRET: &[u8] = b"0123456789abcdef0123456789abcdef";
 
@@ -163,13 +166,19 @@ fn is_accepted_by(key: &Value, token: &str) -> bool {
     verify(token, &policy(), &keys, NOW).is_ok()
 }
 
+/// An element of DER. Its content is the concatenation of the parts.
+fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let empty = [tag, 0];
+    let (_, header) = Header::from_der(&empty).unwrap();
+    Any::new(header, &parts.concat()).to_der_vec().unwrap()
+}
+
 /// A certificate with this public key. Its signature is not valid.
 fn certificate(public_key: &[u8]) -> Vec<u8> {
     named_certificate(public_key, &[], &[])
 }
 
 fn named_certificate(public_key: &[u8], issuer: &[u8], subject: &[u8]) -> Vec<u8> {
-    use crate::der::{INTEGER, SEQUENCE, element};
     let algorithm = element(SEQUENCE, &[&[6, 3, 0x2B, 0x65, 0x70]]);
     let [issuer, subject] = [issuer, subject].map(|name| element(SEQUENCE, &[name]));
     let time = element(0x17, &[b"200101000000Z"]);
@@ -729,7 +738,6 @@ fn secrets_and_p_384_serve_the_longer_hashes() {
 
 #[test]
 fn the_cas_in_a_certificate_file_sign_no_tokens() {
-    use crate::der::{SEQUENCE, element};
     let pairs = [(); 2].map(|()| Ed25519KeyPair::generate().unwrap());
     let name = |text: &[u8]| {
         let common_name = element(SEQUENCE, &[&[6, 3, 0x55, 4, 3], &element(0x0C, &[text])]);

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
-use access::der::{Elements, SEQUENCE};
 use pem_file::signature::{Algorithms, Signed};
 use rustls_pki_types::CertificateRevocationListDer;
+use x509_parser::asn1_rs::{Any, DerParser, SequenceIterator, Tag};
 use x509_parser::extensions::DistributionPointName;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::{OID_X509_EXT_DELTA_CRL_INDICATOR, OID_X509_EXT_ISSUER_DISTRIBUTION_POINT};
@@ -167,8 +167,9 @@ fn entries(
 ) -> Result<HashMap<BigUint, Entry>, String> {
     // The parser returns an empty list if it cannot read the entries. So look for them in the raw
     // DER, where they are the third sequence, after the algorithm and the issuer.
-    let mut sequences = Elements::new(signed.fields).filter(|(tag, _)| *tag == SEQUENCE);
-    let has_entries = sequences.nth(2).is_some_and(|(_, content)| !content.is_empty());
+    let fields = SequenceIterator::<Any<'_>, DerParser>::new(signed.fields).map_while(Result::ok);
+    let mut sequences = fields.filter(|field| field.tag() == Tag::Sequence);
+    let has_entries = sequences.nth(2).is_some_and(|entries| !entries.data.is_empty());
     if has_entries && list.iter_revoked_certificates().next().is_none() {
         return Err(DAMAGED.to_owned());
     }
@@ -204,7 +205,7 @@ fn point_names(point: &DistributionPointName<'_>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use access::der::element;
+    use x509_parser::asn1_rs::{Class, Header, Sequence, ToDer};
 
     use super::*;
 
@@ -215,10 +216,14 @@ mod tests {
 
     /// Parses a list with one entry. With an extension it has version 2, otherwise version 1.
     fn parse(algorithm: &[u8], entry: &[&[u8]], extension: Option<&[u8]>) -> Result<RevocationList, String> {
-        let sequence = |parts: &[&[u8]]| element(SEQUENCE, parts);
+        let sequence = |parts: &[&[u8]]| Sequence::new(parts.concat().into()).to_der_vec().unwrap();
         let (algorithm, entries) = (sequence(&[algorithm]), sequence(&[&sequence(entry)]));
         let version: &[u8] = extension.map_or(b"", |_| b"\x02\x01\x01");
-        let extensions = extension.map(|one| element(0xA0, &[&sequence(&[&sequence(&[one])])]));
+        let extensions = extension.map(|one| {
+            let list = sequence(&[&sequence(&[one])]);
+            let header = Header::new(Class::ContextSpecific, true, Tag(0), list.len().into());
+            Any::new(header, &list).to_der_vec().unwrap()
+        });
         let extensions = extensions.unwrap_or_default();
         let fields = sequence(&[
             version,
