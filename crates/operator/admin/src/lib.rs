@@ -8,6 +8,7 @@ mod certificates;
 mod connection;
 mod dashboard;
 mod error;
+mod exposition;
 mod health;
 mod history;
 mod http;

@@ -1,13 +1,10 @@
 //! Metrics that have a member's name as a label. They are written at each scrape, because the
 //! recorder would keep the series of a member that has left.
 
-use std::fmt::Write;
-
 use cluster::proto::Symptom;
 use cluster::{LeaveState, MemberStatus, Ops, PeerStats, symptom_name};
 
-use crate::process::{head, sample};
-use crate::stream_metrics::escaped;
+use crate::exposition::{head, labels, sample, series};
 
 /// A gauge with a series for each other member.
 struct PeerGauge {
@@ -75,17 +72,16 @@ fn write_difference_age(text: &mut String, ops: &Ops) {
     let help =
         "Time for which a setting or access file has differed between nodes without a change on any of them";
     let name = "flotilla_config_difference_age_seconds";
-    sample(text, name, "gauge", help, Some(age_s.unwrap_or(0)));
+    sample(text, name, help, Some(age_s.unwrap_or(0)));
 }
 
 fn write_links(text: &mut String, peers: &[MemberStatus], links: &[PeerStats]) {
     for gauge in &PEER_GAUGES {
-        head(text, gauge.name, "gauge", gauge.help);
+        head(text, gauge.name, gauge.help);
         for peer in peers {
             let link = links.iter().find(|link| link.node == peer.node);
             let value = link.map_or(0.0, |link| (gauge.value)(peer, link));
-            // Writing to a String cannot fail.
-            let _ = writeln!(text, "{}{{peer=\"{}\"}} {value}", gauge.name, escaped(&peer.name));
+            series(text, gauge.name, &labels(&[("peer", &peer.name)]), value);
         }
     }
 }
@@ -94,13 +90,12 @@ fn write_symptoms(text: &mut String, members: &[MemberStatus]) {
     const NAME: &str = "flotilla_cluster_member_sick";
     let help = "1 while the member has the symptom (disk, apply, unreachable, slow_links, damage), or has not \
                 been free of it for long enough";
-    head(text, NAME, "gauge", help);
+    head(text, NAME, help);
     for member in members {
-        let name = escaped(&member.name);
         for symptom in SYMPTOMS {
             let value = u8::from(member.finding.is_some_and(|finding| finding.symptom() == symptom));
-            let symptom = symptom_name(symptom);
-            let _ = writeln!(text, "{NAME}{{member=\"{name}\",symptom=\"{symptom}\"}} {value}");
+            let labels = labels(&[("member", &member.name), ("symptom", symptom_name(symptom))]);
+            series(text, NAME, &labels, value);
         }
     }
 }

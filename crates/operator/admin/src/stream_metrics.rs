@@ -3,14 +3,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::Write;
 use std::sync::Arc;
 
 use broker::operator::Operator;
 use cluster::proto::{Election, IntegrationState, NodeStreams, PartitionFacts, Stream};
 use cluster::{Comparison, NodeId};
+use metrics_exporter_prometheus::LabelSet;
 
-use crate::process::{head, sample};
+use crate::exposition::{head, labels, sample, series};
 
 /// Members of one group that get a series of their own on this node.
 const MEMBERS_MAX: usize = 32;
@@ -26,7 +26,6 @@ struct Partition<'a> {
 /// A metric with a series for each partition that has a value.
 struct Family {
     name: &'static str,
-    kind: &'static str,
     help: &'static str,
     value: fn(&Partition<'_>) -> Option<u64>,
 }
@@ -34,61 +33,51 @@ struct Family {
 const FAMILIES: [Family; 10] = [
     Family {
         name: "flotilla_stream_backlog_messages",
-        kind: "gauge",
         help: "Unfinished messages in a partition of a group.",
         value: |partition| partition.of_group(partition.facts.backlog),
     },
     Family {
         name: "flotilla_stream_backlog_bytes",
-        kind: "gauge",
         help: "Size of the unfinished messages in a partition of a group, estimated from the average.",
         value: |partition| partition.of_group(partition.facts.backlog_bytes()),
     },
     Family {
         name: "flotilla_stream_oldest_message_age_seconds",
-        kind: "gauge",
         help: "Age of the oldest message in a partition; for a group, of the oldest unfinished one. 0: none.",
         value: |partition| Some(partition.oldest_age_s()),
     },
     Family {
         name: "flotilla_stream_stored_messages",
-        kind: "gauge",
         help: "Messages stored in a partition, including finished ones that a group keeps.",
         value: |partition| Some(partition.facts.messages),
     },
     Family {
         name: "flotilla_stream_stored_bytes",
-        kind: "gauge",
         help: "Size of the messages and dead letters in a partition.",
         value: |partition| Some(partition.facts.bytes),
     },
     Family {
         name: "flotilla_stream_limit_bytes",
-        kind: "gauge",
         help: "`bytes_max` of a stream or group, divided by its partitions: the sum is the limit. Absent without one.",
         value: |partition| partition.limit_bytes(),
     },
     Family {
         name: "flotilla_stream_dead_letters",
-        kind: "gauge",
         help: "Dead letters in a partition of a group.",
         value: |partition| partition.of_group(partition.facts.dead_letters),
     },
     Family {
         name: "flotilla_stream_messages_appended_total",
-        kind: "counter",
         help: "Messages appended to a partition since its creation.",
         value: |partition| Some(partition.facts.appended_total),
     },
     Family {
         name: "flotilla_stream_messages_finished_total",
-        kind: "counter",
         help: "Messages of a partition that its group has finished.",
         value: |partition| partition.of_group(partition.facts.finished_total),
     },
     Family {
         name: "flotilla_stream_messages_dropped_total",
-        kind: "counter",
         help: "Messages that a partition has lost or refused at a limit, or that have expired. Not those that `keep_for` ends, or that a group has finished.",
         value: |partition| Some(partition.facts.dropped_total),
     },
@@ -114,7 +103,7 @@ pub(crate) fn write(text: &mut String, operator: &Operator) {
     let help = "Groups with persistent members that get no backlog, because the cluster or their tenant has too many.";
     let lacking = operator.groups_without_backlog().len() as u64;
     let name = "flotilla_stream_groups_without_backlog";
-    sample(text, name, "gauge", help, Some(lacking));
+    sample(text, name, help, Some(lacking));
 }
 
 fn render(
@@ -126,20 +115,19 @@ fn render(
 ) {
     let used: u64 = local.partitions.iter().map(|facts| facts.bytes).sum();
     let help = "Size of all partitions of streams and groups that this node has a replica of.";
-    sample(text, "flotilla_stream_disk_used_bytes", "gauge", help, Some(used));
+    sample(text, "flotilla_stream_disk_used_bytes", help, Some(used));
     let help = "Space for all streams and groups on this node, from `queues.disk_bytes_max`.";
     // 0: the node has not measured its volume yet.
     let limit = Some(local.bytes_max).filter(|bytes| *bytes > 0);
-    sample(text, "flotilla_stream_disk_limit_bytes", "gauge", help, limit);
+    sample(text, "flotilla_stream_disk_limit_bytes", help, limit);
 
     let partitions = led_partitions(streams, local, now_ms);
-    let labels: Vec<String> = partitions.iter().map(Partition::labels).collect();
+    let labels: Vec<LabelSet> = partitions.iter().map(Partition::labels).collect();
     for family in &FAMILIES {
-        head(text, family.name, family.kind, family.help);
+        head(text, family.name, family.help);
         for (partition, labels) in partitions.iter().zip(&labels) {
             if let Some(value) = (family.value)(partition) {
-                // Writing to a String cannot fail.
-                let _ = writeln!(text, "{}{{{labels}}} {value}", family.name);
+                series(text, family.name, labels, value);
             }
         }
     }
@@ -169,14 +157,13 @@ pub(crate) fn integration_state(stream: &Stream, election: Option<&Election>) ->
 /// The leader of an integration's first partition reports it.
 fn write_integrations(text: &mut String, partitions: &[Partition<'_>], comparison: &Comparison) {
     let integrations = partitions.iter().filter_map(|Partition { stream, facts, .. }| {
-        Some((escaped(stream.integration()?), *stream, facts.election.as_ref()?))
+        Some((stream.integration()?, *stream, facts.election.as_ref()?))
     });
     let integrations: Vec<_> = integrations.collect();
     let name = "flotilla_integration_state";
     head(
         text,
         name,
-        "gauge",
         "1 for the present state of an integration, and 0 for the others.",
     );
     for (integration, stream, election) in &integrations {
@@ -185,9 +172,11 @@ fn write_integrations(text: &mut String, partitions: &[Partition<'_>], compariso
             .filter(|state| *state != "unknown")
         {
             let value = u8::from(state == integration_state(stream, Some(election)));
-            let _ = writeln!(
+            series(
                 text,
-                "{name}{{integration=\"{integration}\",state=\"{state}\"}} {value}"
+                name,
+                &labels(&[("integration", integration), ("state", state)]),
+                value,
             );
         }
     }
@@ -195,25 +184,22 @@ fn write_integrations(text: &mut String, partitions: &[Partition<'_>], compariso
     head(
         text,
         name,
-        "gauge",
         "Records in Kafka that a consumer has yet to publish, by the label integration.",
     );
     for (integration, _, election) in &integrations {
         if let Some(lag) = election.report.as_ref().and_then(|report| report.lag_records) {
-            let _ = writeln!(text, "{name}{{integration=\"{integration}\"}} {lag}");
+            series(text, name, &labels(&[("integration", integration)]), lag);
         }
     }
     let name = "flotilla_integration_differing_nodes";
     head(
         text,
         name,
-        "gauge",
         "Nodes whose entry for an integration differs from that of the node that runs it.",
     );
-    for (integration, stream, election) in &integrations {
-        let unlike =
-            comparison.nodes_unlike(NodeId(election.runner), stream.integration().unwrap_or_default());
-        let _ = writeln!(text, "{name}{{integration=\"{integration}\"}} {}", unlike.len());
+    for (integration, _, election) in &integrations {
+        let unlike = comparison.nodes_unlike(NodeId(election.runner), integration);
+        series(text, name, &labels(&[("integration", integration)]), unlike.len());
     }
 }
 
@@ -238,14 +224,15 @@ fn led_partitions<'a>(streams: &'a [Arc<Stream>], local: &'a NodeStreams, now_ms
 fn write_members(text: &mut String, partitions: &[Partition<'_>]) {
     let name = "flotilla_stream_member_unfinished_messages";
     let help = "Messages that a connected member of a group holds, from the partitions that this node leads.";
-    head(text, name, "gauge", help);
+    head(text, name, help);
     for group in partitions.chunk_by(|one, other| one.stream.id == other.stream.id) {
-        let stream = escaped(&group[0].stream.name);
+        let stream = &group[0].stream.name;
         for (member, unfinished) in members(group) {
-            let member = escaped(member);
-            let _ = writeln!(
+            series(
                 text,
-                "{name}{{stream=\"{stream}\",member=\"{member}\"}} {unfinished}"
+                name,
+                &labels(&[("stream", stream), ("member", member)]),
+                unfinished,
             );
         }
     }
@@ -277,10 +264,14 @@ fn members<'a>(group: &[Partition<'a>]) -> Vec<(&'a str, u64)> {
 }
 
 impl Partition<'_> {
-    fn labels(&self) -> String {
+    fn labels(&self) -> LabelSet {
         let kind = if self.stream.is_group() { "group" } else { "stream" };
-        let (stream, index) = (escaped(&self.stream.name), self.index);
-        format!("stream=\"{stream}\",kind=\"{kind}\",partition=\"{index}\"")
+        let index = self.index.to_string();
+        labels(&[
+            ("stream", &self.stream.name),
+            ("kind", kind),
+            ("partition", &index),
+        ])
     }
 
     fn of_group(&self, value: u64) -> Option<u64> {
@@ -298,14 +289,6 @@ impl Partition<'_> {
         let bytes_max = self.stream.bytes_max;
         (bytes_max > 0).then(|| bytes_max / self.stream.shards.len() as u64)
     }
-}
-
-/// Escapes a label value for the text format of Prometheus.
-pub(crate) fn escaped(value: &str) -> String {
-    value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n")
 }
 
 #[cfg(test)]

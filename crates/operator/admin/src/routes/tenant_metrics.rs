@@ -4,7 +4,6 @@
 //! the sum over all nodes is right for every metric.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -14,6 +13,7 @@ use cluster::proto::{Amount, TenantQuery, TenantUsage};
 use super::tenants::stream_amounts;
 use crate::METRICS_CONTENT_TYPE;
 use crate::error::AdminError;
+use crate::exposition::{head, labels, series};
 use crate::node::ThisNode;
 
 const PAGE: usize = 1000;
@@ -69,13 +69,11 @@ pub(crate) async fn tenant_metrics(this: ThisNode) -> Result<Response, AdminErro
         && let Some((stored, streams)) = all_stored(&operator).await
     {
         write_metrics(&mut text, &STORED, &stored);
-        let streams = streams.iter().map(|(name, amount)| (name.as_str(), amount.bytes));
-        write_metric(
-            &mut text,
-            "stream_bytes",
-            "Messages in its streams and groups",
-            streams,
-        );
+        let name = "flotilla_tenant_stream_bytes";
+        head(&mut text, name, "Messages in its streams and groups");
+        for (tenant, amount) in &streams {
+            series(&mut text, name, &labels(&[("tenant", tenant)]), amount.bytes);
+        }
     }
     Ok(([(header::CONTENT_TYPE, METRICS_CONTENT_TYPE)], text).into_response())
 }
@@ -114,31 +112,15 @@ fn bytes(amount: Option<Amount>) -> u64 {
 }
 
 fn write_metrics(text: &mut String, metrics: &[Metric], tenants: &[TenantUsage]) {
+    let labels: Vec<_> = tenants
+        .iter()
+        .map(|one| labels(&[("tenant", &one.name)]))
+        .collect();
     for (name, help, value) in metrics {
-        write_metric(
-            text,
-            name,
-            help,
-            tenants.iter().map(|one| (one.name.as_str(), value(one))),
-        );
-    }
-}
-
-fn write_metric<'a>(text: &mut String, name: &str, help: &str, values: impl Iterator<Item = (&'a str, u64)>) {
-    let kind = if name.ends_with("_total") {
-        "counter"
-    } else {
-        "gauge"
-    };
-    let name = format!("flotilla_tenant_{name}");
-    // Writing to a String cannot fail.
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    for (tenant, value) in values {
-        // A session from before the tenants may have any character before its slash.
-        let tenant = tenant
-            .replace('\\', "\\\\")
-            .replace('"', "\\\"")
-            .replace('\n', "\\n");
-        let _ = writeln!(text, "{name}{{tenant=\"{tenant}\"}} {value}");
+        let name = format!("flotilla_tenant_{name}");
+        head(text, &name, help);
+        for (tenant, labels) in tenants.iter().zip(&labels) {
+            series(text, &name, labels, value(tenant));
+        }
     }
 }
