@@ -87,13 +87,10 @@ impl FullStream<'_> {
     /// The limits that bring the stream within its share. A group that `refuses` new messages loses
     /// only finished ones. If that is not enough, its largest partitions refuse.
     pub(super) fn limits(&self, refuses: bool) -> Limits {
-        let Some(slices) = self.ranked_slices() else {
-            return equal_limits(&self.partitions, self.share);
-        };
         let mut limits = Limits::new();
         let mut kept = self.partitions.clone();
         let mut excess = size(&kept) - self.share;
-        for slice in slices {
+        for slice in self.ranked_slices() {
             let is_finished = slice.class == TrimClass::Finished;
             if refuses && !is_finished {
                 limits.extend(equal_limits(&kept, self.share));
@@ -117,12 +114,13 @@ impl FullStream<'_> {
         limits
     }
 
-    /// The slices of all partitions, sorted. `None`: a node is too old to report them.
-    fn ranked_slices(&self) -> Option<Vec<RankedSlice>> {
+    /// The slices of all partitions, sorted.
+    fn ranked_slices(&self) -> Vec<RankedSlice> {
         let mut ranked = Vec::new();
         let stored = self.partitions.iter().enumerate();
         for (partition, usage) in stored.filter(|(_, usage)| usage.bytes > 0) {
-            let slices = &usage.facts.trim_order.as_ref()?.slices;
+            let order = usage.facts.trim_order.as_ref();
+            let slices = order.map_or(&[][..], |order| &order.slices);
             let mut last = RankedSlice::default();
             for (place, slice) in slices.iter().enumerate() {
                 last = RankedSlice {
@@ -143,7 +141,7 @@ impl FullStream<'_> {
             }
         }
         ranked.sort_unstable();
-        Some(ranked)
+        ranked
     }
 }
 
@@ -263,16 +261,6 @@ mod tests {
         }
         partitions[0].trim_order = Some(TrimOrder::default());
         assert_eq!(limits(&partitions, 50, false), []);
-    }
-
-    #[test]
-    fn partitions_get_equal_shares_if_an_old_node_reports_one() {
-        let mut partitions = [
-            partition(0, &[(Finished, 1, 70)]),
-            partition(1, &[(Unfinished, 9, 60)]),
-        ];
-        partitions[1].trim_order = None;
-        assert_eq!(limits(&partitions, 80, false), [(0, 40, false), (1, 40, false)]);
     }
 
     fn any_slices() -> impl Strategy<Value = Vec<(TrimClass, u64, u64)>> {

@@ -468,17 +468,10 @@ mod tests {
         };
         let mut ceiling = Ceiling::default();
         for (dead_letters, refuses) in [(300, false), (301, false), (310, false), (311, true)] {
-            let facts = PartitionFacts {
-                leads: true,
-                dead_letters,
-                bytes: dead_letters * 100,
-                ..PartitionFacts::default()
-            };
-            let nodes = [NodeStreams {
-                bytes_max: 1000 * SMALL_BACKLOGS_DIVISOR,
-                shrunk_bytes_max: None,
-                partitions: vec![facts],
-            }];
+            let partition = ((0, 0), TrimClass::DeadLetters, dead_letters * 100);
+            let mut nodes = [node(1000 * SMALL_BACKLOGS_DIVISOR, &[partition])];
+            nodes[0].partitions[0].dead_letters = dead_letters;
+            nodes[0].partitions[0].messages = 0;
             let trims = sizes(std::slice::from_ref(&group), &nodes, true).trims(&mut ceiling);
             let is_refusing = trims.iter().any(|(_, trim)| trim.limit() == SizeLimit::Ceiling);
             assert_eq!(is_refusing, refuses, "{dead_letters}");
