@@ -55,6 +55,7 @@ fn shard(mut bytes: &[u8]) {
                 command,
                 now_ms: entry.now_ms,
                 shard: 0,
+                protocol: entry.protocol,
             };
             state.apply(&context, body, &mut effects);
             if let Err(rule) = state.check() {
@@ -76,9 +77,7 @@ fn meta(mut bytes: &[u8]) {
         };
         let context = ApplyContext {
             index,
-            command: 0,
-            now_ms: 0,
-            shard: 0,
+            ..ApplyContext::default()
         };
         state.apply(&context, command, &mut effects);
         if let Err(rule) = state.check() {

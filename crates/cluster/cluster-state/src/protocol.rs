@@ -31,6 +31,6 @@ pub const OLDEST: u32 = 9;
 /// The latest version that this program supports. A cluster uses a version once every member
 /// supports it. From then on it refuses older nodes, because they would apply the log differently.
 ///
-/// Add a version for each command or field that older nodes would ignore, and name it above.
-/// Propose the command only if `MetaGroup::uses_protocol` is true for that name.
+/// Name each change above. Propose a new command only if `MetaGroup::uses_protocol` is true for that
+/// name. Apply a shard's command in a new way only if `ApplyContext::protocol` has reached it.
 pub const LATEST: u32 = 10;

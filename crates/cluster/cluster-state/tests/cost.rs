@@ -23,9 +23,9 @@ impl Log {
         self.index += 1;
         let context = ApplyContext {
             index: self.index,
-            command: 0,
             now_ms: 1,
-            shard: 0,
+            protocol: cluster_state::protocol::LATEST,
+            ..ApplyContext::default()
         };
         let mut effects = Vec::new();
         self.state.apply(

@@ -47,7 +47,7 @@ fn records_of_a_shard_with_many_nodes_are_unchanged() {
 /// Retained messages that count against a quota.
 #[test]
 fn records_of_owned_retained_messages_are_unchanged() {
-    let mut shard = Shard::new();
+    let mut shard = old_shard();
     for (topic, owner) in [("a", "user:anna"), ("b", "tenant:acme"), ("c", "")] {
         let publication = Some(Publication {
             owner: owner.into(),
@@ -78,7 +78,7 @@ fn records_of_restored_sessions_are_unchanged() {
 /// Wills with their publishers' attributes: one stored with its session, and one in the outbox.
 #[test]
 fn records_of_wills_with_publisher_attributes_are_unchanged() {
-    let mut shard = Shard::new();
+    let mut shard = old_shard();
     for (client, delay_s) in [("late", 9), ("now", 0)] {
         let epoch = shard
             .connect_with(Connect {
@@ -122,7 +122,7 @@ fn records_of_a_partition_are_unchanged() {
 /// `FLOTILLA_UPDATE=1` writes the file if it is missing.
 #[test]
 fn records_of_receipts_and_timers_are_unchanged() {
-    let mut shard = Shard::new();
+    let mut shard = old_shard();
     shard.subscriber("here", "t", 1);
     let epoch = shard.subscriber("away", "t", 1);
     shard.disconnect("away", epoch);
@@ -154,13 +154,21 @@ fn records_of_the_meta_group_are_unchanged() {
     assert_eq!(state.records(), from_text(GOLDEN_META));
 }
 
+/// The golden records come from entries without a protocol.
+fn old_shard() -> Shard {
+    Shard {
+        protocol: 0,
+        ..Shard::new()
+    }
+}
+
 fn same_history_same_records(records: &[(Vec<u8>, Vec<u8>)], golden: &str) {
     assert_eq!(to_text(records), golden, "the same history gives other records");
 }
 
 /// A state with a record of every kind.
 fn everything() -> Shard {
-    let mut shard = Shard::new();
+    let mut shard = old_shard();
     add_persistent_session(&mut shard);
     add_sessions_with_wills(&mut shard);
     let expires_at_ms = shard.now_ms + 60_000;
@@ -282,7 +290,7 @@ fn with_many_nodes() -> Shard {
 }
 
 fn restored() -> Shard {
-    let mut shard = Shard::new();
+    let mut shard = old_shard();
     shard.apply(Command::RestoreSession(RestoreSession {
         is_held: false,
         will: None,

@@ -649,7 +649,7 @@ proptest! {
         // must still work.
         if let Ok(mut state) = ShardState::restore(records) {
             prop_assert_eq!(state.check(), Ok(()));
-            let context = ApplyContext { index: (1 << 56) - 1, command: 1, now_ms: u64::MAX, shard: 0 };
+            let context = ApplyContext { index: (1 << 56) - 1, command: 1, now_ms: u64::MAX, ..ApplyContext::default() };
             state.apply(&context, ShardCommand { fence: None, command: Some(Command::Tick(Tick::default())) }, &mut Vec::new());
             prop_assert_eq!(state.check(), Ok(()));
         }
@@ -674,9 +674,7 @@ fn an_empty_command_is_malformed() {
     let mut state = ShardState::new();
     let context = ApplyContext {
         index: 1,
-        command: 0,
-        now_ms: 0,
-        shard: 0,
+        ..ApplyContext::default()
     };
     let response = state.apply(&context, ShardCommand::default(), &mut Vec::new());
     assert!(matches!(response.response, Some(Response::Rejected(_))));

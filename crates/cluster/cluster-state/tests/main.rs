@@ -4,6 +4,7 @@
 mod access;
 mod announcements;
 mod backup;
+mod cancellations;
 mod common;
 mod connections;
 mod cost;

@@ -13,12 +13,7 @@ use crate::settings::{declare, tenants_from};
 const GROUP: &str = "$share/g/a/#";
 
 fn apply(state: &mut MetaState, command: Command) -> bool {
-    let context = ApplyContext {
-        index: 0,
-        command: 0,
-        now_ms: 0,
-        shard: 0,
-    };
+    let context = ApplyContext::default();
     state
         .apply(
             &context,

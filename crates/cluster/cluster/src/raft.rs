@@ -31,7 +31,7 @@ pub use long_work::DELIVERIES_MAX;
 pub(crate) use long_work::{LongTurn, LongWork, SHORT_DELIVERIES_MAX};
 pub(crate) use machine::{Applied, Machine, OwnBodies, SnapshotBodies, SnapshotData};
 pub use proposer::{BatchDone, JOINED_BYTES_MAX};
-pub(crate) use proposer::{ProposedEntry, Proposer, Target, stamped};
+pub(crate) use proposer::{ProposedEntry, Proposer, Target};
 pub(crate) use types::{Callback, Payload, Responses, TypeConfig};
 pub(crate) use vote_pause::VotePause;
 

@@ -115,12 +115,17 @@ impl Shards {
         }
     }
 
-    /// Whether the cluster uses this version of the protocol. Once true, it takes no lock.
+    /// Whether the cluster uses this version of the protocol, or a later one.
     pub fn uses_protocol(&self, version: u32) -> bool {
-        if self.protocol.load(Ordering::Relaxed) < version {
+        self.protocol() >= version
+    }
+
+    /// The version of the protocol in use. Once that is this node's latest, it takes no lock.
+    fn protocol(&self) -> u32 {
+        if self.protocol.load(Ordering::Relaxed) < self.local.config.protocol {
             self.protocol.fetch_max(self.meta.protocol(), Ordering::Relaxed);
         }
-        self.protocol.load(Ordering::Relaxed) >= version
+        self.protocol.load(Ordering::Relaxed)
     }
 
     /// Gives a record of a stream the present time and date.

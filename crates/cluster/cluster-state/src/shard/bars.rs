@@ -23,6 +23,7 @@ pub(super) struct Bars {
 }
 
 impl Bars {
+    /// Adds a bar, unless one for its command and receivers is stored.
     pub(super) fn add(&mut self, bar: Bar, now_ms: u64) {
         if self.known.insert((bar.command, bar.receivers)) {
             self.by_age.push_back(Bar {
@@ -31,6 +32,14 @@ impl Bars {
             });
         }
         self.expire(now_ms);
+    }
+
+    pub(super) fn remove(&mut self, bar: Bar) {
+        let pair = (bar.command, bar.receivers);
+        if self.known.remove(&pair) {
+            self.by_age
+                .retain(|other| (other.command, other.receivers) != pair);
+        }
     }
 
     pub(super) fn expire(&mut self, now_ms: u64) {

@@ -13,6 +13,7 @@ use cluster_proto::{
 
 use super::session::StoredSession;
 use super::{ApplyContext, Effect, MessageId, ShardState, answer};
+use crate::protocol;
 
 /// A page of a search ends after this much work. Each session and each delivery counts one.
 const PAGE_WORK: u64 = 20_000;
@@ -65,6 +66,9 @@ impl ShardState {
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
         if let Some(bar) = command.bar {
+            if context.protocol >= protocol::RENEWED_BARS {
+                self.bars.remove(bar);
+            }
             self.bars.add(bar, context.now_ms);
         }
         let queues = command.queues.iter();

@@ -95,8 +95,8 @@ pub use sources::source_number;
 use subscribe::Subscribers;
 use timers::Timers;
 
-/// The log position and time of a command, the same on every replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The log position, time and protocol of a command, the same on every replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ApplyContext {
     /// The index of the Raft entry.
     pub index: u64,
@@ -106,6 +106,9 @@ pub struct ApplyContext {
     pub now_ms: u64,
     /// The shard.
     pub shard: u16,
+    /// The protocol that the leader has stamped on the entry, which selects the rules for its
+    /// commands. It is 0 in entries from before protocol 10, and in the meta group.
+    pub protocol: u32,
 }
 
 impl ApplyContext {

@@ -42,9 +42,7 @@ impl Meta {
         self.index += 1;
         let context = ApplyContext {
             index: self.index,
-            command: 0,
-            now_ms: 0,
-            shard: 0,
+            ..ApplyContext::default()
         };
         self.effects.clear();
         let before = self.state.digest();

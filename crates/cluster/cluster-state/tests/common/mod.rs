@@ -25,6 +25,8 @@ pub(crate) struct Shard {
     pub state: ShardState,
     pub now_ms: u64,
     pub index: u64,
+    /// The stamp of the next entries.
+    pub protocol: u32,
     /// Effects of the last entry.
     pub effects: Vec<Effect>,
     /// Message bodies that a node would store.
@@ -38,6 +40,7 @@ impl Shard {
     pub(crate) fn new() -> Self {
         Self {
             now_ms: 1_000_000,
+            protocol: cluster_state::protocol::LATEST,
             ..Self::default()
         }
     }
@@ -71,6 +74,7 @@ impl Shard {
             command: position,
             now_ms: self.now_ms,
             shard: 7,
+            protocol: self.protocol,
         }
     }
 

@@ -8,12 +8,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use bytes::Bytes;
-use cluster_proto::{OutboxDone, ReleaseHeld, ShardEntry, Tick, shard_command::Command};
+use cluster_proto::{Downtime, OutboxDone, ReleaseHeld, ShardEntry, Tick, shard_command::Command};
 use prost::Message;
 
 use super::shard::ShardDuties;
-use crate::raft::{RaftGroup, stamped};
+use crate::raft::RaftGroup;
 use crate::sessions::SESSIONS_PER_BATCH;
 use crate::shard::{Shard, Slot, command, propose_here};
 use crate::time::Clock;
@@ -31,17 +30,17 @@ impl ShardDuties<'_> {
         }
         let now_ms = self.local.clock.now_ms();
         let due = group.machine.read(|state| state.next_deadline_ms());
-        if self.shards.pending_downtime(group).is_some() {
+        if let Some(downtime) = self.shards.pending_downtime(group) {
             // The whole cluster was off, and sessions get that time back before any expires. This
-            // empty entry only carries the downtime. If it fails, the next pass repeats it.
-            if let Some(permit) = slot.try_catch_up_permit() {
-                let entry = stamped(&Bytes::new(), now_ms, self.shards.pending_downtime(group));
-                propose_here(group, entry.into(), move |_| drop(permit)).await;
-            }
+            // empty entry only carries the downtime.
+            self.propose_step(slot, group, None, now_ms, Some(downtime)).await;
             return false;
         }
         if self.local.is_ready() && group.machine.read(|state| state.has_held_sessions()) {
-            self.release_held(slot, group, now_ms).await;
+            // The times of restored sessions start now that their clients can connect.
+            let will_wait_s = self.meta.read(|state| state.continuity().will_wait_s);
+            let release = Command::ReleaseHeld(ReleaseHeld { will_wait_s });
+            self.propose_step(slot, group, Some(release), now_ms, None).await;
             return true;
         }
         if due.is_none_or(|due| due > now_ms) {
@@ -55,12 +54,12 @@ impl ShardDuties<'_> {
             let is_partial = until_ms < now_ms || state.is_large_due(now_ms, release_max as usize);
             (until_ms, is_partial)
         });
-        let tick = command(Command::Tick(Tick { release_max }));
+        let tick = Command::Tick(Tick { release_max });
         if !is_partial {
             slot.partial_ticks.store(0, Relaxed);
             if group.machine.tick_due(now_ms) {
                 // If the tick is refused, the next pass proposes it again.
-                slot.proposer.propose(vec![tick], Box::new(|_| ()));
+                slot.proposer.propose(vec![command(tick)], Box::new(|_| ()));
             }
             return false;
         }
@@ -71,32 +70,31 @@ impl ShardDuties<'_> {
             slot.proposer.propose(vec![fire], Box::new(|_| ()));
         }
         // A separate entry, because all commands of an entry are applied at the same time.
-        if let Some(piece) = slot.try_catch_up_permit() {
+        if self.propose_step(slot, group, Some(tick), until_ms, None).await {
             slot.partial_ticks.fetch_add(1, Relaxed);
-            let entry = ShardEntry {
-                commands: vec![tick],
-                ..ShardEntry::default()
-            };
-            let entry = Bytes::from(entry.encode_to_vec());
-            propose_here(group, stamped(&entry, until_ms, None).into(), move |_| {
-                drop(piece)
-            })
-            .await;
         }
         true
     }
 
-    /// Starts the times of some restored sessions, now that their clients can connect.
-    async fn release_held(&self, slot: &Slot, group: &RaftGroup<Shard>, now_ms: u64) {
+    /// Proposes an entry of its own, with the given time. Returns false if the shard has to catch up
+    /// first. If the entry fails, the next pass repeats it.
+    async fn propose_step(
+        &self,
+        slot: &Slot,
+        group: &RaftGroup<Shard>,
+        step: Option<Command>,
+        time_ms: u64,
+        downtime: Option<Downtime>,
+    ) -> bool {
         let Some(permit) = slot.try_catch_up_permit() else {
-            return;
+            return false;
         };
-        let will_wait_s = self.meta.read(|state| state.continuity().will_wait_s);
         let entry = ShardEntry {
-            commands: vec![command(Command::ReleaseHeld(ReleaseHeld { will_wait_s }))],
+            commands: step.into_iter().map(command).collect(),
             ..ShardEntry::default()
         };
-        let entry = stamped(&Bytes::from(entry.encode_to_vec()), now_ms, None);
+        let entry = self.shards.stamped(&entry.encode_to_vec(), time_ms, downtime);
         propose_here(group, entry.into(), move |_| drop(permit)).await;
+        true
     }
 }

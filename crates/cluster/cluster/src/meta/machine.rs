@@ -342,9 +342,7 @@ impl Machine for Meta {
                 may_move_holders = !matches!(command.command, Some(meta_command::Command::ChangeRoutes(_)));
                 let context = ApplyContext {
                     index,
-                    command: 0,
-                    now_ms: 0,
-                    shard: 0,
+                    ..ApplyContext::default()
                 };
                 Some(memory.state.apply(&context, command, &mut effects))
             }

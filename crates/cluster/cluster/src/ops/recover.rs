@@ -412,9 +412,7 @@ fn read_meta(log: &RaftLog, kv: &SharedKv) -> Result<(MetaState, Vec<u64>), Reco
         let command = MetaCommand::decode(bytes).map_err(std::io::Error::other)?;
         let context = ApplyContext {
             index,
-            command: 0,
-            now_ms: 0,
-            shard: 0,
+            ..ApplyContext::default()
         };
         state.apply(&context, command, &mut Vec::new());
     }
@@ -436,12 +434,7 @@ mod tests {
     #[test]
     fn an_older_shard_can_still_change_its_members_of_shared_subscriptions() {
         let mut state = MetaState::default();
-        let mut context = ApplyContext {
-            index: 0,
-            command: 0,
-            now_ms: 0,
-            shard: 0,
-        };
+        let mut context = ApplyContext::default();
         let mut apply = |state: &mut MetaState, command| {
             context.index += 1;
             let command = Some(command);

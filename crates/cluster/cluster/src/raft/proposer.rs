@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{
-    Audience, Downtime, NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command,
+    Audience, NodeId, Origin, ShardCommand, ShardEntry, ShardResponse, shard_command::Command,
 };
 use memory::{Pool, Reservation, Turn, Use};
 use metrics::{Histogram, histogram};
@@ -529,10 +529,9 @@ impl Proposer {
             allows_many_nodes: true,
         };
         let entry = ShardEntry {
-            now_ms: 0,
             commands,
             origin: Some(origin),
-            downtime: None,
+            ..ShardEntry::default()
         };
         let encoded = Bytes::from(entry.encode_to_vec());
         let mut flights = queue.flights.iter();
@@ -665,18 +664,4 @@ enum Next {
     /// The next entry needs this much memory first.
     Reserve(usize),
     Stop,
-}
-
-/// Adds the leader's time to an encoded entry by appending the field. If the entry is proposed and
-/// stamped again, the last value counts, as for every repeated field number in protobuf.
-pub(crate) fn stamped(entry: &Bytes, now_ms: u64, downtime: Option<Downtime>) -> Bytes {
-    let stamp = ShardEntry {
-        now_ms,
-        downtime,
-        ..ShardEntry::default()
-    };
-    let mut stamped = Vec::with_capacity(entry.len() + 12);
-    stamped.extend_from_slice(entry);
-    stamped.extend_from_slice(&stamp.encode_to_vec());
-    stamped.into()
 }

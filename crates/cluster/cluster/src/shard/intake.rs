@@ -1,5 +1,5 @@
-//! The leader's intake: takes the entries of all nodes, stamps them with its time, and appends them
-//! to the shard's log in the order of their arrival.
+//! The leader's intake: takes the entries of all nodes, stamps them with its time and the protocol,
+//! and appends them to the shard's log in the order of their arrival.
 //!
 //! Busy nodes propose in *rounds*: at common times of the wall clock. If the entries of three nodes
 //! arrive within a few milliseconds, they are gathered, and share one sync and one call to each
@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{Downtime, Propose, Proposed, call_response, failed::Reason};
+use bytes::Bytes;
+use cluster_proto::{Downtime, Propose, Proposed, ShardEntry, call_response, failed::Reason};
 use openraft::raft::ClientWriteResult;
+use prost::Message;
 use storage::SyncTime;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -20,7 +22,7 @@ use super::machine::Shard;
 use super::{Shards, Slot};
 use crate::base::fault;
 use crate::local::failed;
-use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeConfig, stamped};
+use crate::raft::{Callback, Payload, ProposedEntry, RaftGroup, Responses, TypeConfig};
 
 /// Maximum number of entries that wait to be proposed here.
 pub(super) const ARRIVALS_MAX: usize = 256;
@@ -108,6 +110,18 @@ impl Shards {
         })
     }
 
+    /// Appends the leader's fields to an encoded entry. If the entry is proposed and stamped again,
+    /// the last values count, as for every repeated field number in protobuf.
+    pub(crate) fn stamped(&self, entry: &[u8], now_ms: u64, downtime: Option<Downtime>) -> Bytes {
+        let stamp = ShardEntry {
+            now_ms,
+            downtime,
+            protocol: self.protocol(),
+            ..ShardEntry::default()
+        };
+        [entry, &stamp.encode_to_vec()].concat().into()
+    }
+
     /// Whether this node can append entries. The time is known shortly after the start. On a full
     /// disk, entries would pile up in the log's memory.
     fn may_write(&self) -> bool {
@@ -128,7 +142,7 @@ impl Shards {
             sync_time,
             delays_notices: entry.is_for_leader || self.delays_notices(entry.may_wait),
             unread_until: None,
-            bytes: stamped(
+            bytes: self.stamped(
                 &entry.encoded,
                 self.local.clock.dated_now_ms(),
                 self.pending_downtime(&group),
@@ -156,7 +170,7 @@ impl Shards {
             sync_time: sync_time_of(propose.may_wait),
             delays_notices: propose.is_for_leader || self.delays_notices(propose.may_wait),
             unread_until: None,
-            bytes: stamped(
+            bytes: self.stamped(
                 &propose.entry,
                 self.local.clock.dated_now_ms(),
                 self.pending_downtime(&group),

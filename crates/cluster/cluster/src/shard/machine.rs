@@ -606,6 +606,7 @@ impl Shard {
             commands,
             origin,
             downtime,
+            protocol,
         } = decoded;
         if let Some(downtime) = downtime {
             memory.state.credit_downtime(downtime);
@@ -623,6 +624,7 @@ impl Shard {
             command: 0,
             now_ms,
             shard: self.id.0,
+            protocol,
         };
         let mut size = EntrySize::new(bytes, &commands);
         for mut command in commands {

@@ -167,9 +167,7 @@ impl World {
         (change.request, change.keeps_longer_bans) = (self.random.random(), false);
         let context = ApplyContext {
             index: 1,
-            command: 0,
-            now_ms: 0,
-            shard: 0,
+            ..ApplyContext::default()
         };
         let command = Some(Command::ChangeAccess(change));
         self.state

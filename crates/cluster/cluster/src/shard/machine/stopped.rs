@@ -71,6 +71,7 @@ impl StoppedShard {
             command: 0,
             now_ms: entry.now_ms,
             shard: id.0,
+            protocol: entry.protocol,
         };
         for command in entry.commands {
             if let Some(Command::SetTimer(set)) = &command.command

@@ -179,3 +179,17 @@ async fn a_message_that_has_left_its_queue_needs_no_room_for_a_checkpoint() {
 
     assert!(shard.unwritten_bytes() < PICTURE_BYTES / 10);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_stamps_its_entries_with_the_protocol() {
+    let (_files, cluster) = single_shard().await;
+    let tick = crate::shard::command(Command::Tick(cluster_proto::Tick::default()));
+    cluster.shards().request(ShardId(0), tick).await.unwrap();
+    let log = cluster.shards().replicas().next().unwrap().log.clone();
+    let last = log.state().last.unwrap().index;
+    let payload = log.entries(last..last + 1).unwrap().pop().unwrap().payload;
+    let Some(proto::entry::Payload::Normal(entry)) = payload else {
+        panic!("{payload:?}");
+    };
+    assert_eq!(ShardEntry::decode(entry).unwrap().protocol, crate::PROTOCOL);
+}
