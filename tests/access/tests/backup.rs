@@ -1,8 +1,10 @@
 //! `flotilla ctl backup` and `restore`, from one cluster into an empty one.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Result, ensure};
 use harness::{ConnectOptions, Message};
@@ -115,32 +117,117 @@ async fn a_restore_opens_nothing_that_was_closed() -> Result<()> {
     Ok(())
 }
 
-/// Forwards a GET request to a node. The path for streams is unknown, as in versions without them.
-fn answer_like_an_old_node(mut client: TcpStream, admin: SocketAddr) -> io::Result<()> {
-    let lines = BufReader::new(&client).lines().map_while(Result::ok);
+/// Starts a proxy in front of a node. It forwards a request unless `answer` returns a status and a body
+/// for its first line.
+fn proxy(
+    admin: SocketAddr,
+    mut answer: impl FnMut(&str) -> Option<(u16, &'static str)> + Send + 'static,
+) -> Result<SocketAddr> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    std::thread::spawn(move || -> io::Result<()> {
+        loop {
+            let (mut client, _) = listener.accept()?;
+            let (head, body) = read_request(&client)?;
+            if let Some((status, text)) = answer(&head[0]) {
+                let length = text.len();
+                write!(
+                    client,
+                    "HTTP/1.1 {status} Proxy\r\ncontent-length: {length}\r\n\r\n{text}"
+                )?;
+            } else {
+                let mut node = TcpStream::connect(admin)?;
+                write!(node, "{}\r\nconnection: close\r\n\r\n{body}", head.join("\r\n"))?;
+                io::copy(&mut node, &mut client)?;
+            }
+        }
+    });
+    Ok(address)
+}
+
+/// The lines of a request's head, and its body.
+fn read_request(client: &TcpStream) -> io::Result<(Vec<String>, String)> {
+    let mut reader = BufReader::new(client);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    let head = head.join("\r\n").replace("/streams/backup", "/unknown");
-    let mut node = TcpStream::connect(admin)?;
-    write!(node, "{head}\r\nconnection: close\r\n\r\n")?;
-    io::copy(&mut node, &mut client).map(drop)
+    let length = head
+        .iter()
+        .find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
+    let body = io::read_to_string(reader.take(length.unwrap_or(0)))?;
+    Ok((head, body))
+}
+
+/// The proxy refuses the first read of a backup, then the second, and so on until the backup is complete.
+#[tokio::test]
+async fn a_backup_fails_and_deletes_nothing_if_any_of_its_reads_is_refused() -> Result<()> {
+    let world = filled().await?;
+    let folder = tempfile::tempdir()?;
+    let cluster: Value = serde_json::from_str(&world.broker.admin_get("/api/v1/cluster")?)?;
+    let id = cluster["cluster_id"].as_str().unwrap_or_default();
+    let good = folder
+        .path()
+        .join(format!("flotilla-20200101T000000Z-{id}.jsonl"));
+    let into_folder = format!("backup {} --keep 1", folder.path().display());
+    for (line, status) in [
+        (format!("sessions backup {}", good.display()), 404),
+        (into_folder.clone(), 400),
+        (into_folder, 404),
+    ] {
+        std::fs::remove_dir_all(&folder)?;
+        std::fs::create_dir(&folder)?;
+        std::fs::write(&good, "the last good one")?;
+        for refused in 0.. {
+            let reads = Arc::new(AtomicUsize::new(0));
+            let counter = Arc::clone(&reads);
+            let address = proxy(world.broker.admin_addr(), move |request| {
+                let is_refused =
+                    request.starts_with("GET") && counter.fetch_add(1, Ordering::SeqCst) == refused;
+                is_refused.then_some((status, "not here"))
+            })?;
+            let result = harness::ctl(address, &line, "");
+            let is_kept = std::fs::read_to_string(&good).is_ok_and(|text| text == "the last good one");
+            if reads.load(Ordering::SeqCst) <= refused {
+                result?;
+                ensure!(refused > 3 && !is_kept, "{line}: complete after {refused} reads");
+                break;
+            }
+            let case = format!("{line}: {status} for read {refused}: {result:?}");
+            ensure!(
+                result.is_err_and(|error| error.to_string().contains("not here")),
+                "{case}"
+            );
+            ensure!(is_kept && std::fs::read_dir(&folder)?.count() == 1, "{case}");
+        }
+    }
+    Ok(())
 }
 
 #[test]
-fn a_backup_through_an_old_node_says_what_is_missing() -> Result<()> {
+fn a_backup_goes_on_if_a_stream_is_deleted_meanwhile() -> Result<()> {
     let world = empty()?;
-    let (proxy, admin) = (TcpListener::bind("127.0.0.1:0")?, world.broker.admin_addr());
-    let old = proxy.local_addr()?;
-    std::thread::spawn(move || {
-        proxy
-            .incoming()
-            .try_for_each(|client| answer_like_an_old_node(client?, admin))
-    });
-    let line = format!("backup {}", world.files.path().display());
-    let error = harness::ctl(old, &line, "").unwrap_err().to_string();
-    ensure!(
-        error.contains("written to") && error.contains("begin with `$` are missing"),
-        "{error}"
-    );
+    let admin = world.broker.admin_addr();
+    ctl(&world, "streams declare history house/#", "")?;
+    let address = proxy(admin, move |request| {
+        if request.contains("/streams/backup/messages") {
+            harness::ctl(admin, "streams delete history", "").unwrap();
+        }
+        None
+    })?;
+    let backup = harness::ctl(address, "backup", "")?;
+    ensure!(backup.contains("history") && !ctl(&world, "streams", "")?.contains("history"));
+    ctl(&world, "restore --dry-run", &backup).map(drop)
+}
+
+#[test]
+fn a_backup_fails_if_the_status_is_that_of_a_stopping_node() -> Result<()> {
+    let world = empty()?;
+    let stopping = r#"{"cluster_id": "", "awaits_restore": false, "node": "n", "ready": false, "shards": 0,
+        "members": []}"#;
+    let address = proxy(world.broker.admin_addr(), move |request| {
+        request.contains("/api/v1/cluster ").then_some((200, stopping))
+    })?;
+    let error = harness::ctl(address, "backup", "").unwrap_err().to_string();
+    ensure!(error.contains("starting or stopping"), "{error}");
     Ok(())
 }
 

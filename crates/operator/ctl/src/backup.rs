@@ -21,13 +21,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use api::{ClusterStatus, List, SavedStreamsQuery, TakenBackup, routes};
+use api::{List, TakenBackup, routes};
 use clap::Args;
 use serde_json::Value;
 
 use super::arguments::ProgressFlag;
 use super::backup_output::BackupOutput;
-use super::backup_streams::status_of;
 use super::progress::Progress;
 use super::{Ctl, exit_code, sessions};
 pub(super) use archive::{Part, is_archive};
@@ -96,11 +95,15 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         !status.awaits_restore,
         "nothing was saved: the cluster waits for a restore, so it may lack data"
     );
+    // Without an id, the header would name only the parts that another broker can have.
+    ensure!(
+        !status.cluster_id.is_empty(),
+        "nothing was saved: the node is starting or stopping"
+    );
     let mut head = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
     if let Some(time) = flags.alert_after {
         head["alert_after_s"] = time.as_secs().into();
     }
-    let is_old_node = is_old_node(ctl)?;
     let file = match folder {
         Some(folder) => Some(folder.join(directory::file_name(&head)?)),
         None => path.map(Path::to_owned),
@@ -112,7 +115,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         let progress = Progress::new(flags.progress.progress);
         parts.extend(write_section(
             ctl,
-            &status,
+            &status.cluster_id,
             section,
             &scope,
             writer.section(),
@@ -122,23 +125,13 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     writer.commit()?;
     let name = file.as_deref().unwrap_or(Path::new("standard output"));
     eprintln!("written to {}: {}", name.display(), parts.join(", "));
-    if is_whole && is_current(&status) {
+    if is_whole {
         note_backup(ctl, &head);
     }
-    if is_old_node {
-        eprintln!(
-            "flotilla: retained messages of topics that begin with `$` are missing, since the node's version \
-             cannot list them: back up through an upgraded node, or add `retained backup --filter '$NAME/#'`"
-        );
-    } else if let Some(keep) = flags.keep {
+    if let Some(keep) = flags.keep {
         directory::delete_older(name, keep as usize)?;
     }
-    Ok(exit_code(!is_old_node))
-}
-
-/// Whether all nodes run a version that saves wills and offsets, and records backups.
-pub(super) fn is_current(status: &ClusterStatus) -> bool {
-    !status.name_id.is_empty()
+    Ok(ExitCode::SUCCESS)
 }
 
 /// The present age of the backup with this header.
@@ -160,15 +153,14 @@ fn note_backup(ctl: &Ctl<'_>, head: &Value) {
 /// Returns descriptions of what it has written.
 fn write_section(
     ctl: &Ctl<'_>,
-    status: &ClusterStatus,
+    cluster_id: &str,
     section: Section,
     scope: &Scope,
     lines: &mut BackupOutput<'_>,
     progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
     Ok(match section {
-        Section::Offsets if is_current(status) => offsets::write(ctl, lines)?,
-        Section::Offsets => Vec::new(),
+        Section::Offsets => offsets::write(ctl, lines)?,
         Section::Timers => vec![timers::write(ctl, scope, lines, progress)?],
         Section::Rules => vec![access::write_rules(ctl, lines)?],
         Section::Bans => vec![access::write_list(ctl, List::Bans, scope, lines, progress)?],
@@ -178,16 +170,8 @@ fn write_section(
             let count = retained::write(ctl, &scope.filters(), lines, progress)?;
             vec![format!("{count} retained messages")]
         }
-        Section::Sessions => sessions::write(ctl, scope, true, lines, progress)?,
+        Section::Sessions => sessions::write(ctl, cluster_id, scope, true, lines, progress)?,
     })
-}
-
-/// Whether the node takes an empty filter for `#`. The same versions lack this path.
-fn is_old_node(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    match ctl.send(routes::save_streams(&SavedStreamsQuery::default())) {
-        Err(error) if status_of(&error) == Some(404) => Ok(true),
-        answer => answer.map(|_| false),
-    }
 }
 
 /// A backup inherits the permissions of the file that it replaces. Its group may keep them.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessages, StreamRestored, escaped, routes};
+use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessagesQuery, StreamRestored, routes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::plain;
@@ -50,37 +50,46 @@ pub(super) fn status_of(error: &anyhow::Error) -> Option<u16> {
 }
 
 /// The definitions of all streams and groups.
-pub(super) fn definitions(ctl: &Ctl<'_>, with_paused: bool) -> anyhow::Result<Vec<SavedStream>> {
+pub(super) fn definitions(ctl: &Ctl<'_>) -> anyhow::Result<Vec<SavedStream>> {
     let query = api::SavedStreamsQuery {
         with_raise_qos_0: true,
         with_in_flight_max: true,
-        with_paused,
+        with_paused: true,
     };
-    match ctl.ask(routes::save_streams(&query)) {
-        // A cluster has no streams while one of its nodes is too old for this path.
-        Err(error) if status_of(&error) == Some(404) => Ok(Vec::new()),
-        answer => Ok(answer?.items),
-    }
+    Ok(ctl.ask(routes::save_streams(&query))?.items)
 }
 
-/// Writes a stream or group with its messages. `with_dates` adds the dates at which they expire.
+/// Whether the cluster still lists the stream or group with this name and origin.
+fn exists(ctl: &Ctl<'_>, name: &str, origin: &str) -> anyhow::Result<bool> {
+    let all = definitions(ctl)?;
+    Ok(all
+        .iter()
+        .any(|stream| stream.name == name && stream.origin == origin))
+}
+
+/// Writes a stream or group with its messages.
 pub(super) fn back_up(
     ctl: &Ctl<'_>,
     scope: &Scope,
     stream: SavedStream,
-    with_dates: bool,
     output: &mut BackupOutput<'_>,
     count: &mut StreamCount,
     progress: &mut Progress,
 ) -> anyhow::Result<()> {
     let name = stream.name.clone();
-    let mut after = Some(String::new());
+    let origin = stream.origin.clone();
+    let mut next = Some(String::new());
     output.write_line(&json!(StreamLine::Stream(stream)))?;
     count.streams += 1;
-    while let Some(position) = after {
-        let query = format!("name={}&after={}", escaped(&name), escaped(&position));
-        let part = match read_part(ctl, &query) {
-            Err(error) if status_of(&error) == Some(404) => {
+    while let Some(after) = next {
+        let query = StreamMessagesQuery {
+            name: name.clone(),
+            after,
+            with_arrival: true,
+        };
+        let part = match ctl.ask(routes::save_stream_messages(&query)) {
+            // A proxy can answer 404 as well, so the status alone proves no deletion.
+            Err(error) if status_of(&error) == Some(404) && !exists(ctl, &name, &origin)? => {
                 eprintln!(
                     "flotilla: {}: deleted during the backup, which has only a part of it",
                     plain(&name)
@@ -92,25 +101,14 @@ pub(super) fn back_up(
         // The stream may have had wider filters.
         for message in part.items.into_iter().filter(|message| scope.has(&message.topic)) {
             let mut line = json!(StreamLine::StreamMessage(message));
-            if with_dates {
-                expiry::add_date(&mut line["stream_message"]);
-            }
+            expiry::add_date(&mut line["stream_message"]);
             output.write_line(&line)?;
             count.messages += 1;
         }
         progress.update(|| format!("writing {}", count.summary()));
-        after = part.next;
+        next = part.next;
     }
     Ok(())
-}
-
-fn read_part(ctl: &Ctl<'_>, query: &str) -> anyhow::Result<StreamMessages> {
-    let path = format!("/api/v1/streams/backup/messages?{query}");
-    match ctl.get(&format!("{path}&with_arrival=true")) {
-        // A node of version 0.3.0 refuses the parameter.
-        Err(error) if status_of(&error) == Some(400) => ctl.get(&path),
-        part => part,
-    }
 }
 
 /// The results of the lines so far.

@@ -251,11 +251,6 @@ impl<'a> Ctl<'a> {
         Reply::parse(&self.send(call)?)
     }
 
-    /// Like `ask`, for a path with its query.
-    fn get<R: DeserializeOwned>(&self, target: &str) -> anyhow::Result<R> {
-        self.ask(Call::new("GET", target))
-    }
-
     /// Sends a request, and prints the response as JSON, or as `text` formats it.
     fn show<R: DeserializeOwned>(&self, call: Call<R>, text: impl FnOnce(&R) -> String) -> anyhow::Result<R> {
         let reply = self.ask_json(call)?;

@@ -51,7 +51,7 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &RefusalFlags) -> anyhow::Result<ExitCo
 }
 
 /// The latest refusals that match a query. They only add to another answer, so a failure gives
-/// none: nodes of older versions reject `filter`.
+/// none.
 pub(super) fn recent(ctl: &Ctl<'_>, query: RefusalQuery) -> Vec<Value> {
     let limit = Some(RECENT);
     let found = ctl.ask_json(routes::refusals(&RefusalQuery { limit, ..query }));

@@ -30,8 +30,6 @@ pub(super) use restore::restore;
 /// Version of the backup format. Version 1 repeats all payloads, version 3 adds streams, and version 4
 /// adds wills, the offsets of readers, and the dates at which messages expire.
 const VERSION: u64 = 4;
-/// The version that 0.6.0 restores. A cluster is saved in it until its upgrade is complete.
-const VERSION_BEFORE_UPGRADE: u64 = 3;
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -51,6 +49,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
             let mut lines = BackupOutput::open(file.as_deref())?;
             let written = write(
                 ctl,
+                &ctl.ask(routes::cluster())?.cluster_id,
                 &Scope::Cluster,
                 false,
                 &mut lines,
@@ -109,32 +108,26 @@ fn end_of(sessions: &Count, streams: &StreamCount) -> Value {
 /// Writes a backup of sessions, streams and groups. Returns descriptions of its parts.
 pub(super) fn write(
     ctl: &Ctl<'_>,
+    cluster_id: &str,
     scope: &Scope,
     with_wills: bool,
     lines: &mut BackupOutput<'_>,
     mut progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
-    let status = ctl.ask(routes::cluster())?;
-    let is_current = backup::is_current(&status);
-    let mut definitions = backup_streams::definitions(ctl, is_current)?;
+    let mut definitions = backup_streams::definitions(ctl)?;
     definitions.retain(|stream| scope.has_stream(stream));
-    let version = if is_current {
-        VERSION
-    } else {
-        VERSION_BEFORE_UPGRADE
-    };
-    lines.write_line(&json!({ "flotilla_sessions": head_for(&status.cluster_id, version) }))?;
+    lines.write_line(&json!({ "flotilla_sessions": head_for(cluster_id, VERSION) }))?;
     let query = SavedSessionsQuery {
         after: String::new(),
-        with_wills: with_wills && is_current,
-        with_offsets: is_current,
+        with_wills,
+        with_offsets: true,
     };
     let (declared, undeclared): (Vec<_>, Vec<_>) = definitions.into_iter().partition(|one| one.is_declared);
     let mut streams = StreamCount::default();
     for stream in declared {
-        backup_streams::back_up(ctl, scope, stream, is_current, lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(ctl, scope, stream, lines, &mut streams, &mut progress)?;
     }
-    let (count, groups) = write_sessions(ctl, scope, query, is_current, lines, &mut progress)?;
+    let (count, groups) = write_sessions(ctl, scope, query, lines, &mut progress)?;
     for group in undeclared {
         // It stays for some seconds after its last member, and could not be restored.
         if !groups.contains(&group.name) {
@@ -144,7 +137,7 @@ pub(super) fn write(
             );
             continue;
         }
-        backup_streams::back_up(ctl, scope, group, is_current, lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(ctl, scope, group, lines, &mut streams, &mut progress)?;
     }
     lines.write_line(&json!({ "end": end_of(&count, &streams) }))?;
     progress.finish(|| format!("writing {}", count.summary()));
@@ -199,7 +192,6 @@ fn write_sessions(
     ctl: &Ctl<'_>,
     scope: &Scope,
     mut query: SavedSessionsQuery,
-    with_dates: bool,
     lines: &mut BackupOutput<'_>,
     progress: &mut Progress,
 ) -> anyhow::Result<(Count, BTreeSet<String>)> {
@@ -226,7 +218,7 @@ fn write_sessions(
                 continue;
             }
             let mut line = line.clone();
-            if with_dates && let Some(message) = line.get_mut("message") {
+            if let Some(message) = line.get_mut("message") {
                 expiry::add_date(message);
             }
             written.shorten(&mut line);

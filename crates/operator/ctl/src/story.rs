@@ -17,7 +17,7 @@ pub(super) fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The story as JSON, and as a section below other output. Older nodes have none.
+/// The story as JSON, and as a section below other output. Both are empty after a failure.
 pub(super) fn section(ctl: &Ctl<'_>, client: &str) -> (Value, String) {
     let reply = ctl.ask_json(routes::client_story(client));
     let json = reply.map_or(Value::Null, |reply| reply.json);

@@ -19,8 +19,6 @@ use crate::sessions::head_for;
 
 /// Version of the format. From version 3 on, the header names the sections.
 const VERSION: u64 = 3;
-/// The version that 0.6.0 restores. A cluster is saved in it until its upgrade is complete.
-const VERSION_BEFORE_UPGRADE: u64 = 2;
 const GZIP_START: [u8; 2] = [0x1f, 0x8b];
 /// The key of the header.
 const HEAD_KEY: &str = "flotilla_backup";
@@ -86,7 +84,7 @@ impl Section {
         };
         match head["version"].as_u64() {
             Some(1) => Self::ALL[Self::Rules as usize..].to_vec(),
-            Some(VERSION_BEFORE_UPGRADE) => Self::ALL[Self::Timers as usize..].to_vec(),
+            Some(2) => Self::ALL[Self::Timers as usize..].to_vec(),
             _ => Self::ALL.into_iter().filter(is_named).collect(),
         }
     }
@@ -125,10 +123,8 @@ impl Section {
 /// The header of a new backup. Without `only`, it has all parts.
 pub(super) fn head(source: &ClusterStatus, tenant: Option<&str>, only: &[Part]) -> anyhow::Result<Value> {
     let mut head = head_for(&source.cluster_id, VERSION);
-    if super::is_current(source) {
+    if !source.name_id.is_empty() {
         head["name_id"] = source.name_id.as_str().into();
-    } else if Section::Rules.applies_to(&head) && tenant.is_none() && only.is_empty() {
-        return Ok(head_for(&source.cluster_id, VERSION_BEFORE_UPGRADE));
     }
     if let Some(tenant) = tenant {
         head["tenant"] = tenant.into();

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::ensure;
 use api::{Encoding, RetainQuery, RetainedQuery, Verbatim, routes};
 use clap::Args;
 use mqtt_topic::{TopicFilter, TopicName};
@@ -11,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::restore::{self, RestoreFlags};
-use super::{Outcome, Part, expiry, is_archive, is_current};
+use super::{Outcome, Part, expiry, is_archive};
 use crate::Ctl;
 use crate::arguments::ProgressFlag;
 use crate::backup_lines::{BackupLine, BackupLines};
@@ -103,11 +102,6 @@ pub(crate) fn restore(
     file: Option<&Path>,
     progress: ProgressFlag,
 ) -> anyhow::Result<ExitCode> {
-    // An older node would ignore the parameter, and replace the messages.
-    ensure!(
-        !selection.missing || is_current(&ctl.ask(routes::cluster())?),
-        "nothing was restored: --missing needs version 0.7.0 on all nodes"
-    );
     if is_archive(file) {
         let flags = RestoreFlags {
             retained: selection.clone(),

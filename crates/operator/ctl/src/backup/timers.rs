@@ -10,7 +10,6 @@ use super::{Outcome, expiry};
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::backup_pace::Pace;
-use crate::backup_streams::status_of;
 use crate::progress::Progress;
 use crate::publish::send;
 use crate::{Ctl, parse};
@@ -25,11 +24,8 @@ pub(super) fn write(
     let mut count = 0;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let mut page: Page<Value> = match ctl.send(routes::save_timers(&SessionsQuery { after })) {
-            // A cluster has no timers while a node's version lacks them.
-            Err(error) if status_of(&error) == Some(404) => break,
-            body => parse(&body?)?,
-        };
+        let body = ctl.send(routes::save_timers(&SessionsQuery { after }))?;
+        let mut page: Page<Value> = parse(&body)?;
         page.items.retain(|timer| scope.has_field(&timer["topic"]));
         page.items.iter().try_for_each(|timer| lines.write_line(timer))?;
         count += page.items.len();

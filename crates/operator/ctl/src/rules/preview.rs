@@ -2,13 +2,12 @@
 
 use std::process::ExitCode;
 
-use anyhow::bail;
 use api::{PreviewCounts, ProposedRules, RightsChange, RulesPreview, routes};
 use serde_json::Value;
 use terminal::{cell, table};
 
 use crate::list::print_notes;
-use crate::{Ctl, Refused, success, typed};
+use crate::{Ctl, success, typed};
 
 /// Prints the effect of these rules. `None`: the rules are switched off.
 pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<ExitCode> {
@@ -21,12 +20,9 @@ pub(super) fn show(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<
 }
 
 pub(crate) fn fetch(ctl: &Ctl<'_>, items: Option<Vec<String>>) -> anyhow::Result<Value> {
-    match ctl.ask_json(routes::preview_rules(&ProposedRules { items })) {
-        Err(error) if matches!(error.downcast_ref(), Some(Refused { status: 404, .. })) => {
-            bail!("the node is too old to show the effect of rules: upgrade it")
-        }
-        reply => Ok(reply?.json),
-    }
+    Ok(ctl
+        .ask_json(routes::preview_rules(&ProposedRules { items }))?
+        .json)
 }
 
 pub(crate) fn print(ctl: &Ctl<'_>, preview: &Value) -> anyhow::Result<ExitCode> {
