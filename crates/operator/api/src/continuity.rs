@@ -6,6 +6,8 @@ use utoipa::ToSchema;
 /// The explanation of a cluster that waits for a restore.
 pub const AWAITS_RESTORE: &str = "the cluster waits for a restore, and admits no client: run `flotilla ctl \
                                   restore`, or `flotilla ctl cluster open`";
+/// The length of a cluster's id, and so of [`Original::name_id`].
+pub const CLUSTER_ID_DIGITS: usize = 32;
 /// The default of [`Opening::will_wait_s`].
 pub const WILL_WAIT_S: u32 = 600;
 

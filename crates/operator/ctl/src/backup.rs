@@ -7,6 +7,7 @@ pub(super) mod exact;
 pub(super) mod expiry;
 pub(super) mod imported;
 mod offsets;
+mod old_files;
 mod once;
 pub(super) mod opening;
 pub(super) mod readers;
@@ -100,7 +101,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         !status.cluster_id.is_empty(),
         "nothing was saved: the node is starting or stopping"
     );
-    let mut head = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
+    let (mut head, sections) = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
     if let Some(time) = flags.alert_after {
         head["alert_after_s"] = time.as_secs().into();
     }
@@ -111,7 +112,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     file.as_deref().map(hide_from_others).transpose()?;
     let mut writer = SectionWriter::start(BackupOutput::open(file.as_deref())?, &head)?;
     let mut parts = Vec::new();
-    for section in Section::all_of(&head) {
+    for section in sections {
         let progress = Progress::new(flags.progress.progress);
         parts.extend(write_section(
             ctl,

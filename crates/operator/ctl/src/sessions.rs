@@ -66,7 +66,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
         SessionsCommand::Restore { rate, progress, file } => {
             let mut lines = BackupLines::open(file.as_deref())?;
             let earlier = Earlier::new(file.as_deref())?;
-            restore(ctl, *rate, &mut lines, earlier, Progress::new(progress.progress))?.print(ctl)
+            let is_closed = ctl.ask(routes::cluster())?.awaits_restore;
+            let progress = Progress::new(progress.progress);
+            restore(ctl, *rate, is_closed, &mut lines, earlier, progress)?.print(ctl)
         }
     }
 }

@@ -17,11 +17,8 @@ use crate::error::AdminError;
 use crate::http::{Done, Json, Reply};
 use crate::node::ThisNode;
 
-/// The length of a cluster's id.
-const NAME_ID_BYTES: usize = 32;
-
 pub(crate) async fn set_original(this: ThisNode, Json(original): Json<Original>) -> Done {
-    if original.name_id.len() != NAME_ID_BYTES {
+    if original.name_id.len() != api::CLUSTER_ID_DIGITS {
         return Err(AdminError::invalid("`name_id` is not the id of a cluster"));
     }
     let operator = this.ready()?;

@@ -6,24 +6,24 @@ use std::io::{self, BufRead, Read};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use api::ClusterStatus;
+use api::{CLUSTER_ID_DIGITS, ClusterStatus};
+use cluster_proto::lineage;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use terminal::plain;
 
 use super::directory::timestamp;
+use super::old_files;
 use crate::backup_lines::{BackupLine, BackupLines};
 use crate::backup_output::{BackupOutput, Checksum};
 use crate::sessions::head_for;
 
-/// Version of the format. From version 3 on, the header names the sections.
+/// Version of the format. `old_files` opens the earlier ones.
 const VERSION: u64 = 3;
 const GZIP_START: [u8; 2] = [0x1f, 0x8b];
 /// The key of the header.
 const HEAD_KEY: &str = "flotilla_backup";
-/// The length of a cluster's id. An import names another broker in its place.
-const CLUSTER_ID_DIGITS: usize = 32;
 
 /// The parts that an operator can choose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
@@ -45,7 +45,8 @@ pub(crate) enum Part {
     Offsets,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub(super) enum Section {
     /// Read before all messages: those of earlier records are then in a later section.
     Offsets,
@@ -65,7 +66,7 @@ pub(super) enum Section {
 impl Section {
     /// The order in the file, and of a restore except for timers. Rules and bans are in force
     /// before a password works, and all of them before there is data to read.
-    const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Offsets,
         Self::Timers,
         Self::Rules,
@@ -75,19 +76,6 @@ impl Section {
         Self::Retained,
         Self::Sessions,
     ];
-
-    /// The sections of the backup with this header.
-    pub(super) fn all_of(head: &Value) -> Vec<Self> {
-        let is_named = |section: &Self| {
-            let mut names = head["sections"].as_array().into_iter().flatten();
-            names.any(|name| name == section.as_str())
-        };
-        match head["version"].as_u64() {
-            Some(1) => Self::ALL[Self::Rules as usize..].to_vec(),
-            Some(2) => Self::ALL[Self::Timers as usize..].to_vec(),
-            _ => Self::ALL.into_iter().filter(is_named).collect(),
-        }
-    }
 
     pub(super) fn as_str(self) -> &'static str {
         [
@@ -107,8 +95,8 @@ impl Section {
         }
     }
 
-    /// Whether the source that a header names can have this section. Older files have empty ones.
-    fn applies_to(self, head: &Value) -> bool {
+    /// Whether the source that a header names can have this section.
+    pub(super) fn applies_to(self, head: &Value) -> bool {
         let is_cluster = head["cluster_id"]
             .as_str()
             .is_some_and(|id| id.len() == CLUSTER_ID_DIGITS);
@@ -120,8 +108,12 @@ impl Section {
     }
 }
 
-/// The header of a new backup. Without `only`, it has all parts.
-pub(super) fn head(source: &ClusterStatus, tenant: Option<&str>, only: &[Part]) -> anyhow::Result<Value> {
+/// The header and the sections of a new backup. Without `only`, it has all parts.
+pub(super) fn head(
+    source: &ClusterStatus,
+    tenant: Option<&str>,
+    only: &[Part],
+) -> anyhow::Result<(Value, Vec<Section>)> {
     let mut head = head_for(&source.cluster_id, VERSION);
     if !source.name_id.is_empty() {
         head["name_id"] = source.name_id.as_str().into();
@@ -133,14 +125,11 @@ pub(super) fn head(source: &ClusterStatus, tenant: Option<&str>, only: &[Part]) 
         head["only"] = json!(only);
     }
     let is_wanted = |section: &Section| only.is_empty() || only.contains(&section.part());
-    let sections = Section::ALL.into_iter().filter(is_wanted);
-    let names: Vec<_> = sections
-        .filter(|one| one.applies_to(&head))
-        .map(Section::as_str)
-        .collect();
-    ensure!(!names.is_empty(), "a tenant has none of these parts");
-    head["sections"] = names.into();
-    Ok(head)
+    let mut sections = Section::ALL.to_vec();
+    sections.retain(|section| is_wanted(section) && section.applies_to(&head));
+    ensure!(!sections.is_empty(), "a tenant has none of these parts");
+    head["sections"] = json!(sections);
+    Ok((head, sections))
 }
 
 /// Whether a file, a directory or standard input has a backup of `flotilla ctl backup`. It takes
@@ -177,7 +166,7 @@ fn seal(mut earlier: Checksum, lines: &[u64]) -> String {
     earlier.hex()
 }
 
-/// Writes the sections in the order of `Section::all_of`.
+/// Writes the sections in the order of the header.
 pub(super) struct SectionWriter<'a> {
     output: BackupOutput<'a>,
     /// Number of lines before each section so far.
@@ -216,7 +205,9 @@ pub(super) struct Archive {
     name: String,
     source: Source,
     pub(super) head: Value,
-    lines: Vec<u64>,
+    /// The sections in the order of the file, each with its number of lines. `None`: a placeholder in
+    /// an old file.
+    sections: Vec<(Option<Section>, u64)>,
 }
 
 enum Source {
@@ -275,15 +266,16 @@ impl Archive {
         else {
             bail!("{name} is incomplete: its last line is missing. Use another backup");
         };
+        let sections = Vec::<Option<Section>>::deserialize(&head["sections"]).unwrap_or_default();
         ensure!(
-            sha256 == seal(earlier, &lines) && lines.len() == Section::all_of(&head).len(),
+            sha256 == seal(earlier, &lines) && lines.len() == sections.len(),
             "{name} is damaged or was edited: its checksum is wrong. Use another backup"
         );
         Ok(Self {
             name,
             source,
             head,
-            lines,
+            sections: sections.into_iter().zip(lines).collect(),
         })
     }
 
@@ -309,10 +301,19 @@ impl Archive {
         self.head["tenant"].is_null() && self.head["only"].is_null()
     }
 
+    /// Whether it is of this cluster, or of one that this cluster was recovered from.
+    pub(super) fn is_of(&self, cluster_id: &str) -> bool {
+        let saved = self.head["cluster_id"].as_str().unwrap_or_default();
+        !cluster_id.is_empty() && lineage(cluster_id) == lineage(saved)
+    }
+
     /// The id that a replacement of the saved cluster takes its names from.
     pub(super) fn original(&self) -> Option<&str> {
-        let id = self.head["name_id"].as_str().or(self.head["cluster_id"].as_str());
-        id.filter(|id| id.len() == CLUSTER_ID_DIGITS && self.is_whole())
+        if self.is_whole() {
+            self.head["name_id"].as_str()
+        } else {
+            None
+        }
     }
 
     pub(super) fn has(&self, part: Part) -> bool {
@@ -323,25 +324,51 @@ impl Archive {
 
     /// The sections, in the order of a restore.
     pub(super) fn sections_to_restore(&self) -> Vec<Section> {
-        let mut sections = Section::all_of(&self.head);
-        sections.retain(|section| section.applies_to(&self.head));
+        let mut sections: Vec<_> = self.sections.iter().filter_map(|(section, _)| *section).collect();
         // The messages of both need their subscribers.
         sections.sort_by_key(|section| matches!(section, Section::Offsets | Section::Timers));
         sections
     }
 
-    /// Opens the file at the start of a section. It seems to end with that section.
-    pub(super) fn lines_of(&self, wanted: Section) -> anyhow::Result<BackupLines> {
+    /// Opens the file for reading its sections.
+    pub(super) fn reader(&self) -> anyhow::Result<SectionReader<'_>> {
         let mut lines = BackupLines::open(Some(self.path()))?;
-        lines.next_line()?;
-        for (section, count) in Section::all_of(&self.head).into_iter().zip(&self.lines) {
-            lines.end_after(*count);
-            if section == wanted {
-                break;
-            }
-            while lines.next_line()?.is_some() {}
+        // The header is skipped like a section.
+        lines.end_after(1);
+        Ok(SectionReader {
+            archive: self,
+            lines,
+            begun: 0,
+        })
+    }
+}
+
+/// Reads the sections of an archive. In the order of the file, that takes one pass.
+pub(super) struct SectionReader<'a> {
+    archive: &'a Archive,
+    lines: BackupLines,
+    /// Number of sections that it has entered.
+    begun: usize,
+}
+
+impl SectionReader<'_> {
+    /// Goes to the start of a section. The lines seem to end with that section.
+    pub(super) fn lines_of(&mut self, wanted: Section) -> anyhow::Result<&mut BackupLines> {
+        let archive = self.archive;
+        let index = archive
+            .sections
+            .iter()
+            .position(|(section, _)| *section == Some(wanted))
+            .context("the backup lacks this part")?;
+        if index < self.begun {
+            *self = archive.reader()?;
         }
-        Ok(lines)
+        for (_, count) in &archive.sections[self.begun..=index] {
+            while self.lines.next_line()?.is_some() {}
+            self.lines.end_after(*count);
+        }
+        self.begun = index + 1;
+        Ok(&mut self.lines)
     }
 }
 
@@ -349,7 +376,8 @@ fn head_of(line: &BackupLine) -> anyhow::Result<Value> {
     let mut first: Value = line.parse().unwrap_or_default();
     let head = first[HEAD_KEY].take();
     match head["version"].as_u64() {
-        Some(1..=VERSION) => Ok(head),
+        Some(VERSION) => Ok(head),
+        Some(version @ 1..VERSION) => Ok(old_files::upgrade_head(head, version)),
         Some(version) => {
             bail!("the format has version {version}: restore it with the Flotilla that wrote it")
         }
@@ -379,14 +407,16 @@ mod tests {
     }
 
     #[test]
-    fn each_section_gives_its_own_lines() {
+    fn each_section_gives_its_own_lines_in_any_order() {
         let file = NamedTempFile::new().unwrap();
         let text = written(file.path());
         for text in [text.replace('\n', "\r\n"), text] {
             std::fs::write(file.path(), text).unwrap();
             let archive = Archive::verified(Some(file.path())).unwrap();
-            for (expected, section) in Section::ALL.into_iter().enumerate() {
-                let mut lines = archive.lines_of(section).unwrap();
+            let mut reader = archive.reader().unwrap();
+            for expected in [0, 1, 2, 3, 4, 5, 6, 7, 7, 2, 5, 1] {
+                let section = Section::ALL[expected];
+                let lines = reader.lines_of(section).unwrap();
                 let read: Vec<_> = std::iter::from_fn(|| lines.next_line().unwrap()).collect();
                 assert_eq!(read.len(), expected);
                 assert!(read.iter().all(|line| line.text.contains(section.as_str())));

@@ -13,6 +13,7 @@ use terminal::plain;
 use super::archive::{Archive, Section};
 use super::scope::Scope;
 use super::{access, expiry};
+use crate::backup_lines::BackupLines;
 use crate::backup_streams::status_of;
 use crate::{Ctl, items, transfer};
 
@@ -49,12 +50,30 @@ impl Removals {
     pub(super) fn of_backup(ctl: &Ctl<'_>, archive: &Archive, sections: &[Section]) -> anyhow::Result<Self> {
         let scope = Scope::of(ctl, archive.head["tenant"].as_str())?;
         let mut removals = Self::default();
+        let mut reader = archive.reader()?;
         if sections.contains(&Section::Rules) {
-            removals.rules = access::surplus_rules(ctl, &mut archive.lines_of(Section::Rules)?)?;
+            removals.rules = access::surplus_rules(ctl, reader.lines_of(Section::Rules)?)?;
+        }
+        if sections.contains(&Section::Bans) {
+            let target = |ban: &Value| (text(ban, "kind"), text(ban, "value"));
+            let mut in_force = HashSet::new();
+            for_each_line(reader.lines_of(Section::Bans)?, |ban| {
+                if ban["until"]
+                    .as_u64()
+                    .is_none_or(|end_s| end_s > expiry::now_ms() / 1000)
+                {
+                    in_force.insert(target(ban));
+                }
+            })?;
+            for_each_entry(ctl, List::Bans, &scope, |ban| {
+                if !guards_tenant(ban) && !in_force.contains(&target(ban)) {
+                    removals.bans.push(target(ban));
+                }
+            })?;
         }
         if sections.contains(&Section::Users) {
             let mut has_password = HashMap::new();
-            for_each_line(archive, Section::Users, |user| {
+            for_each_line(reader.lines_of(Section::Users)?, |user| {
                 has_password.insert(text(user, "name"), user["password_hash"].is_string());
             })?;
             for_each_entry(ctl, List::Users, &scope, |user| {
@@ -69,23 +88,6 @@ impl Removals {
                 !has_password.is_empty() || removals.users.is_empty(),
                 "the backup has no users, so --exact would remove all"
             );
-        }
-        if sections.contains(&Section::Bans) {
-            let target = |ban: &Value| (text(ban, "kind"), text(ban, "value"));
-            let mut in_force = HashSet::new();
-            for_each_line(archive, Section::Bans, |ban| {
-                if ban["until"]
-                    .as_u64()
-                    .is_none_or(|end_s| end_s > expiry::now_ms() / 1000)
-                {
-                    in_force.insert(target(ban));
-                }
-            })?;
-            for_each_entry(ctl, List::Bans, &scope, |ban| {
-                if !guards_tenant(ban) && !in_force.contains(&target(ban)) {
-                    removals.bans.push(target(ban));
-                }
-            })?;
         }
         Ok(removals)
     }
@@ -170,8 +172,7 @@ fn text(entry: &Value, key: &str) -> String {
     entry[key].as_str().unwrap_or_default().to_owned()
 }
 
-fn for_each_line(archive: &Archive, section: Section, mut visit: impl FnMut(&Value)) -> anyhow::Result<()> {
-    let mut lines = archive.lines_of(section)?;
+fn for_each_line(lines: &mut BackupLines, mut visit: impl FnMut(&Value)) -> anyhow::Result<()> {
     while let Some(line) = lines.next_line()? {
         visit(&line.parse()?);
     }

@@ -22,7 +22,7 @@ pub fn write_backup(
         cluster_id: source.to_owned(),
         ..ClusterStatus::default()
     };
-    let head = archive::head(&status, None, &[])?;
+    let (head, _) = archive::head(&status, None, &[])?;
     let mut writer = SectionWriter::start(BackupOutput::open(Some(file))?, &head)?;
     let lines = writer.section();
     for message in retained {
@@ -72,6 +72,8 @@ mod tests {
         assert!(archive.is_whole() && archive.original().is_none());
         let read = |section| {
             archive
+                .reader()
+                .unwrap()
                 .lines_of(section)
                 .unwrap()
                 .next_batch(|_, _| false)

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use api::{Call, List, routes};
+use api::{Call, ClusterStatus, List, routes};
 use clap::Args;
 use serde_json::json;
 
@@ -15,6 +15,7 @@ use super::opening::{self, OpeningFlags};
 use super::retained::Selection;
 use super::{Outcome, access, directory, named, offsets, once, retained, timers};
 use crate::arguments::{ProgressFlag, duration};
+use crate::backup_lines::BackupLines;
 use crate::backup_pace::Pace;
 use crate::backup_payloads::Earlier;
 use crate::progress::Progress;
@@ -125,15 +126,17 @@ pub(super) fn restore_archive(
     };
     let mut sections = archive.sections_to_restore();
     sections.retain(|section| flags.wants(section.part()));
-    let mut removals = Removals::default();
+    let mut exact = None;
     if flags.exact {
-        removals = Removals::of_backup(ctl, archive, &sections).context("nothing was restored")?;
+        let removals = Removals::of_backup(ctl, archive, &sections).context("nothing was restored")?;
         all.json["removals"] = removals.show();
+        exact = Some(removals);
     }
     if flags.dry_run {
         return Ok(all);
     }
-    let is_closed = ctl.ask(routes::cluster())?.awaits_restore;
+    let status = ctl.ask(routes::cluster())?;
+    let is_closed = status.awaits_restore;
     opening::prepare(
         ctl,
         &flags.opening,
@@ -142,9 +145,12 @@ pub(super) fn restore_archive(
         flags.wants(Part::Sessions),
     )
     .context("nothing was restored")?;
+    let mut reader = archive.reader()?;
     for section in sections {
         let name = section.as_str();
-        let outcome = restore_section(ctl, flags, archive, section, &removals, is_closed)
+        let outcome = reader
+            .lines_of(section)
+            .and_then(|lines| restore_section(ctl, flags, archive, &status, exact.as_ref(), section, lines))
             .with_context(|| format!("the restore stopped at the part `{name}`, and can be repeated"))?;
         all.is_complete &= outcome.is_complete;
         all.json[name] = outcome.json;
@@ -168,18 +174,20 @@ fn restore_section(
     ctl: &Ctl<'_>,
     flags: &RestoreFlags,
     archive: &Archive,
+    status: &ClusterStatus,
+    exact: Option<&Removals>,
     section: Section,
-    removals: &Removals,
-    is_closed: bool,
+    lines: &mut BackupLines,
 ) -> anyhow::Result<Outcome> {
-    let lines = &mut archive.lines_of(section)?;
     let progress = Progress::new(flags.progress.progress);
-    let pace = Pace::new(flags.rate, is_closed);
-    let exact = flags.exact.then_some(removals);
+    let pace = Pace::new(flags.rate, status.awaits_restore);
     match section {
         Section::Offsets => offsets::restore(ctl, lines),
-        Section::Timers => timers::restore(ctl, flags.all_timers, pace, &archive.head, lines, progress),
-        Section::Rules => access::restore_rules(ctl, flags.exact, lines),
+        Section::Timers => {
+            let is_origin = archive.is_of(&status.cluster_id);
+            timers::restore(ctl, flags.all_timers, is_origin, pace, lines, progress)
+        }
+        Section::Rules => access::restore_rules(ctl, exact.is_some(), lines),
         Section::Bans => access::restore_list(ctl, List::Bans, exact, lines, progress),
         Section::Users => access::restore_list(ctl, List::Users, exact, lines, progress),
         Section::Login => access::restore_login(ctl, lines),
@@ -189,7 +197,7 @@ fn restore_section(
         }
         Section::Sessions => {
             let earlier = Earlier::new(Some(archive.path()))?;
-            sessions::restore(ctl, flags.rate, lines, earlier, progress)
+            sessions::restore(ctl, flags.rate, status.awaits_restore, lines, earlier, progress)
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Backup and restore of timers as JSON lines.
 
 use api::{Page, RestoreResult, SessionsQuery, Verbatim, routes};
-use cluster_proto::lineage;
 use serde_json::{Value, json};
 
 use super::directory::format_time;
@@ -36,15 +35,15 @@ pub(super) fn write(
     Ok(format!("{count} timers"))
 }
 
+/// Sets the saved timers. `is_origin`: the backup is of this cluster, which may still have them.
 pub(super) fn restore(
     ctl: &Ctl<'_>,
     all_timers: bool,
+    is_origin: bool,
     mut pace: Pace,
-    head: &Value,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
-    let is_origin = is_origin(ctl, head)?;
     let mut restored = 0;
     let mut known = 0;
     let mut failed = 0;
@@ -88,14 +87,6 @@ pub(super) fn restore(
         json: json!({"restored": restored, "known": known, "failed": failed, "left_out": left_out}),
         text,
     })
-}
-
-/// Whether the backup is of this cluster. A recovered cluster still has its timers, too.
-fn is_origin(ctl: &Ctl<'_>, head: &Value) -> anyhow::Result<bool> {
-    let status = ctl.ask_json(routes::cluster())?.json;
-    let own = status["cluster_id"].as_str().unwrap_or_default();
-    let saved = head["cluster_id"].as_str().unwrap_or_default();
-    Ok(!own.is_empty() && lineage(own) == lineage(saved))
 }
 
 /// Removes and prints the timers that may have fired or been cancelled. Returns their number.

@@ -23,6 +23,7 @@ use crate::{Ctl, items};
 pub(crate) fn restore(
     ctl: &Ctl<'_>,
     rate: Option<u32>,
+    is_closed: bool,
     lines: &mut BackupLines,
     mut earlier: Earlier,
     mut progress: Progress,
@@ -30,7 +31,6 @@ pub(crate) fn restore(
     let head = lines.next_line()?.context("the backup is empty")?;
     let backup = backup_of(&head)?;
     let taken_at_s = head.parse::<Value>()?["flotilla_sessions"]["taken_at_s"].as_u64();
-    let is_closed = ctl.ask(routes::cluster())?.awaits_restore;
     let mut restoring = Restoring::new(ctl, rate, is_closed, backup);
     let mut end = None;
     while let Some(mut line) = lines.next_line()? {
