@@ -12,7 +12,7 @@ pub struct ClusterStatus {
     /// Id of the cluster. Empty while the node does not belong to one.
     pub cluster_id: String,
     /// The id that the default names in Kafka and at bridged brokers follow from. It outlasts a
-    /// recovery, and passes to a replacement. Absent until all nodes run version 0.7.0.
+    /// recovery, and passes to a replacement. Absent while `cluster_id` is empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name_id: String,
     /// Whether the cluster waits for a restore, and admits no client.

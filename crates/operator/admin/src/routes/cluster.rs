@@ -54,11 +54,7 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
         problems,
         warnings: status.warnings(),
         cluster_id: status.cluster_id,
-        name_id: if cluster.protocol() >= cluster::protocol::RESTORES {
-            cluster.name_id()
-        } else {
-            String::new()
-        },
+        name_id: cluster.name_id(),
         awaits_restore: cluster.awaits_restore(),
         backup_age_s: cluster.ops().backup_age_s(),
         node: this.name(),

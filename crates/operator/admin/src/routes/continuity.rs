@@ -8,7 +8,6 @@ use cluster::access::ChangeError;
 use cluster::proto::{
     ConsumerOffset, ConsumerOffsets, LastBackup, NoteOriginal, Stream, change_integration::Field,
 };
-use cluster::protocol;
 use tracing::info;
 
 use super::saved::parse_backup_id;
@@ -83,11 +82,6 @@ pub(crate) async fn save_offsets(this: ThisNode) -> Reply<SavedOffsets> {
 
 pub(crate) async fn restore_offsets(this: ThisNode, Json(saved): Json<Items<SavedOffset>>) -> Done {
     let operator = this.ready()?;
-    if operator.cluster().protocol() < protocol::RESTORES {
-        return Err(AdminError::Conflict(
-            "this needs version 0.7.0 on all nodes".to_owned(),
-        ));
-    }
     let mut integrations = BTreeMap::<String, ConsumerOffsets>::new();
     for one in saved.items {
         integrations

@@ -247,11 +247,6 @@ pub(crate) async fn retain(
         return Err(AdminError::invalid("`wait_ms` is only for /api/v1/publish"));
     }
     let operator = this.ready()?;
-    if only_missing && operator.cluster().protocol() < cluster::protocol::RESTORES {
-        return Err(AdminError::invalid(
-            "`only_missing` needs version 0.7.0 on all nodes",
-        ));
-    }
     let topics = topics_of(&messages);
     let outcomes = retain_and_audit(&operator, messages, only_missing).await?;
     let outcomes = topics

@@ -34,23 +34,15 @@ pub(crate) async fn preview_tenant_deletion(
     let mut leaves = other_holders(&operator, &this.config, &space);
     let (tokens, silent) = tokens_of(&operator, &name).await;
     leaves.extend(silent);
-    let mut revokes: Vec<_> = tokens
+    let revokes = tokens
         .iter()
         .map(|(ban, text)| format!("{text} ({ban})"))
         .collect();
-    if !can_revoke(&operator) {
-        let advice = "since only a cluster with version 0.7.0 on all nodes revokes tokens";
-        leaves.extend(revokes.drain(..).map(|token| format!("{token}, {advice}")));
-    }
     Ok(Json(DeletionPreview {
         removes,
         revokes,
         leaves,
     }))
-}
-
-fn can_revoke(operator: &Operator) -> bool {
-    operator.cluster().protocol() >= cluster::protocol::TENANT_DELETIONS
 }
 
 /// Describes a tenant's tokens, by the values of their bans. Also names the nodes that are silent.
@@ -100,9 +92,7 @@ pub(crate) async fn delete_tenant(
     if suspension(&lists, &name).is_none_or(|ban| ban.until_ms.is_some()) {
         suspend(&lists, &name, "deleted".to_owned()).await?;
     }
-    if can_revoke(&operator) {
-        revoke_tokens(&operator, &lists, &name).await?;
-    }
+    revoke_tokens(&operator, &lists, &name).await?;
     let mut removed = operator::Belongings::default();
     let step = operator.remove_belongings(&space, &mut removed).await;
     info!(target: "audit", event = "tenant data deleted", tenant = ?name, users = removed.users,
