@@ -82,6 +82,17 @@ async fn revoke_tokens(operator: &Operator, lists: &Lists, tenant: &str) -> Resu
     lists.propose(change).await
 }
 
+fn has_revoked_since_suspension(lists: &Lists, tenant: &str) -> bool {
+    let now_ms = lists.now_ms();
+    lists.cluster.read_access(|state| {
+        let revocation = state.bans().get(BanKind::Token, &jwt_ban(tenant), now_ms);
+        let suspension = state.bans().get(BanKind::Tenant, tenant, now_ms);
+        revocation
+            .zip(suspension)
+            .is_some_and(|(revocation, suspension)| revocation.since_ms >= suspension.since_ms)
+    })
+}
+
 pub(crate) async fn delete_tenant(
     this: ThisNode,
     lists: Lists,
@@ -92,14 +103,22 @@ pub(crate) async fn delete_tenant(
     if suspension(&lists, &name).is_none_or(|ban| ban.until_ms.is_some()) {
         suspend(&lists, &name, "deleted".to_owned()).await?;
     }
-    revoke_tokens(&operator, &lists, &name).await?;
+    // Only the first and the last step revoke. The last one covers the tokens issued meanwhile.
+    let is_first_step = !has_revoked_since_suspension(&lists, &name);
+    if is_first_step {
+        revoke_tokens(&operator, &lists, &name).await?;
+    }
     let mut removed = operator::Belongings::default();
     let step = operator.remove_belongings(&space, &mut removed).await;
     info!(target: "audit", event = "tenant data deleted", tenant = ?name, users = removed.users,
         sessions = removed.sessions, retained = removed.retained, timers = removed.timers,
         streams = ?removed.streams);
+    let is_done = step.map_err(AdminError::Unavailable)?;
+    if is_done && !is_first_step {
+        revoke_tokens(&operator, &lists, &name).await?;
+    }
     Ok(Json(DeletionStep {
-        is_done: step.map_err(AdminError::Unavailable)?,
+        is_done,
         removed: view(removed),
     }))
 }
