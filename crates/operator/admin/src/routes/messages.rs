@@ -172,7 +172,7 @@ pub(crate) async fn publish(
     let outcomes = topics.into_iter().zip(results).map(|(topic, published)| Outcome {
         id: published.id,
         timer: published.timer.map(hex::encode),
-        receipts: published.receipts.map(|tally| receipts_of(tally, &scope)),
+        receipts: published.receipts.map(receipts_of),
         ..outcome_of(topic, published.outcome)
     });
     Ok(outcome_response(outcomes.collect()))
@@ -210,11 +210,10 @@ fn waiting_place(operator: &Operator, messages: &[Message]) -> Result<Option<Wai
         })
 }
 
-fn receipts_of(tally: ReceiptTally, scope: &Scope) -> Receipts {
+fn receipts_of(tally: ReceiptTally) -> Receipts {
     let receivers = tally
         .receivers
         .into_iter()
-        .filter(|(client_id, _)| scope.has_client(client_id))
         .map(|(client_id, state)| ReceiverReceipt {
             client_id,
             state: state.event,
