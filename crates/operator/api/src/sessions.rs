@@ -24,7 +24,8 @@ pub struct SavedSessionsQuery {
     pub after: String,
     /// Includes retained wills, also those of clean sessions.
     pub with_wills: bool,
-    /// Includes `saved_offsets`. It is absent by default, because `flotilla ctl` 0.6.0 refuses it.
+    /// Ignored. A node of 0.7.0 sends `saved_offsets` only with it.
+    #[param(ignore)]
     pub with_offsets: bool,
 }
 

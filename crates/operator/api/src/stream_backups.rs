@@ -31,32 +31,33 @@ pub struct SavedStream {
     /// Failed deliveries after which a group's message becomes a dead letter.
     #[serde(default)]
     pub deliveries_max: u32,
-    /// Whether the group gives stored QoS 0 messages with QoS 1. Absent if not, and unless the
-    /// request has `with_raise_qos_0`.
+    /// Whether the group gives stored QoS 0 messages with QoS 1. Absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub raise_qos_0: bool,
-    /// The most unacknowledged messages of each member. Absent without a limit, and unless the
-    /// request has `with_in_flight_max`.
+    /// The most unacknowledged messages of each member. Absent without a limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<u32>,
     /// Whether the integration is paused. It stays so in a cluster that waits for its restore. Absent
-    /// if not, and unless the request has `with_paused`.
+    /// if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
 }
 
-/// Selects the optional fields of the definitions in a backup.
+/// Parameters that `ctl` sends for nodes of 0.7.0.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct SavedStreamsQuery {
-    /// Includes `raise_qos_0`. It is left out by default, because `flotilla ctl` 0.2.0 refuses it.
+    /// Ignored. A node of 0.7.0 sends `raise_qos_0` only with it.
     #[serde(default)]
+    #[param(ignore)]
     pub with_raise_qos_0: bool,
-    /// Includes `in_flight_max`. It is absent by default, because `flotilla ctl` 0.5.0 refuses it.
+    /// Ignored. A node of 0.7.0 sends `in_flight_max` only with it.
     #[serde(default)]
+    #[param(ignore)]
     pub with_in_flight_max: bool,
-    /// Includes `is_paused`. It is absent by default, because `flotilla ctl` 0.6.0 refuses it.
+    /// Ignored. A node of 0.7.0 sends `is_paused` only with it.
     #[serde(default)]
+    #[param(ignore)]
     pub with_paused: bool,
 }
 
@@ -70,8 +71,9 @@ pub struct StreamMessagesQuery {
     /// `next` of the previous part.
     #[serde(default)]
     pub after: String,
-    /// Includes `arrival`. It is left out by default, because `flotilla ctl` 0.3.0 refuses it.
+    /// Ignored. A node of 0.7.0 sends `arrival` only with it.
     #[serde(default)]
+    #[param(ignore)]
     pub with_arrival: bool,
 }
 

@@ -238,21 +238,30 @@ fn group_of_a_backup_without_raise_qos_0_keeps_the_qos_of_its_messages() {
     let old = start();
     ctl(&old, "shares declare GROUP --raise-qos-0 false");
     let backup = ctl(&old, "sessions backup");
-    assert!(!backup.contains("raise_qos_0"), "0.2.0 would refuse it: {backup}");
     let new = start();
     restore(new.admin_addr(), &backup).unwrap();
     assert_eq!(ctl_json(&new, "shares show GROUP")["raise_qos_0"], false);
 }
 
 #[test]
+fn definitions_have_all_fields_with_and_without_the_parameters_of_0_7_0() {
+    let broker = start();
+    ctl(&broker, "shares declare GROUP --in-flight-max 2");
+    for query in [
+        "",
+        "?with_raise_qos_0=true&with_in_flight_max=true&with_paused=true",
+    ] {
+        let answer = broker.admin_get(&format!("/api/v1/streams/backup{query}"));
+        let saved = &serde_json::from_str::<Value>(&answer.unwrap()).unwrap()["items"][0];
+        assert_eq!(saved["raise_qos_0"], true, "{query}");
+        assert_eq!(saved["in_flight_max"], 2, "{query}");
+    }
+}
+
+#[test]
 fn in_flight_max_outlasts_other_declarations_and_a_restore() {
     let old = start();
     ctl(&old, "shares declare GROUP");
-    let backup = ctl(&old, "sessions backup");
-    assert!(
-        !backup.contains("in_flight_max"),
-        "0.5.0 would refuse it: {backup}"
-    );
     ctl(&old, "shares declare GROUP --in-flight-max 2");
     ctl(&old, "shares declare GROUP --keep-for 1h");
     let new = start();

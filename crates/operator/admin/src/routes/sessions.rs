@@ -47,7 +47,7 @@ pub(crate) async fn save_sessions(
     for reader in readers(&mut copies.parts) {
         reader.from_ms = operator.date_of(reader.from_ms).unix_ms();
         let stream = operator.cluster().streams().find(&reader.stream_name);
-        if !query.with_offsets || stream.is_none_or(|stream| stream.id != reader.stream) {
+        if stream.is_none_or(|stream| stream.id != reader.stream) {
             reader.offsets.clear();
         }
     }

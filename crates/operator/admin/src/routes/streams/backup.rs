@@ -24,14 +24,11 @@ use crate::scope::Scope;
 const PART_MESSAGES_MAX: u32 = 1000;
 /// Added to a partition's number for the series of its dead letters, which have their own order.
 const DEAD_LETTER_SERIES: u32 = 1000;
-/// Added to the number of a dead letter that is saved without its arrival. Otherwise a restore could
-/// give it the id of the message with that offset.
+/// Old backups add this to the number of a dead letter that lacks its arrival. Otherwise a restore
+/// could give it the id of the message with that offset.
 const UNUSED_OFFSETS: u64 = 1 << 37;
 
-pub(crate) async fn save_streams(
-    this: ThisNode,
-    Query(query): Query<SavedStreamsQuery>,
-) -> Reply<Items<SavedStream>> {
+pub(crate) async fn save_streams(this: ThisNode, _: Query<SavedStreamsQuery>) -> Reply<Items<SavedStream>> {
     let operator = this.ready()?;
     let cluster_id = operator.cluster().cluster_id();
     let saved = |stream: Arc<Stream>| {
@@ -46,10 +43,9 @@ pub(crate) async fn save_streams(
             keep_for_ms: stream.keep_for_ms,
             bytes_max: stream.bytes_max,
             deliveries_max,
-            raise_qos_0: query.with_raise_qos_0 && stream.raises_qos_0,
-            in_flight_max: (query.with_in_flight_max && stream.in_flight_max > 0)
-                .then_some(stream.in_flight_max),
-            is_paused: query.with_paused && stream.is_paused,
+            raise_qos_0: stream.raises_qos_0,
+            in_flight_max: (stream.in_flight_max > 0).then_some(stream.in_flight_max),
+            is_paused: stream.is_paused,
         }
     };
     let items = operator
@@ -85,11 +81,7 @@ pub(crate) async fn save_stream_messages(
         let mut saved = saved_message(&stream, position.partition, record, &operator)?;
         // Only integrations show ids.
         if stream.integration().is_some() {
-            if query.with_arrival {
-                saved.arrival = saved_arrival(record, first_origin);
-            } else if saved.dead_letter.is_some() {
-                saved.offset += UNUSED_OFFSETS;
-            }
+            saved.arrival = saved_arrival(record, first_origin);
         }
         items.push(saved);
     }
