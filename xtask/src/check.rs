@@ -15,7 +15,7 @@ use std::ffi::OsString;
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use test_tools::cargo::OTHER_PROGRAM;
 
 use self::job::{EndedJob, Job};
@@ -31,13 +31,12 @@ use crate::{fuzz, measure, release, step, tools, upgrade};
 const FUZZ_SECONDS: u64 = 300;
 
 /// `cargo xtask test`: the tests whose full names contain one of the arguments.
-pub(crate) fn test(args: &[String]) -> Result<()> {
-    let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    match &args[..] {
-        [] | ["--show"] => bail!("name a test, or run `cargo test`"),
-        ["--show", names @ ..] => show(names, &[]),
-        names => run(jobs(&tests::build_named(names)?, |_| true), Vec::new(), false),
+pub(crate) fn test(names: &[String], is_shown: bool) -> Result<()> {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    if is_shown {
+        return show(&names, &[]);
     }
+    run(jobs(&tests::build_named(&names)?, |_| true), Vec::new(), false)
 }
 
 /// Runs the tests whose full names contain one of `names`, one by one, and shows their output. This
@@ -84,16 +83,13 @@ pub(crate) fn ci() -> Result<()> {
     step::all_of([installed, tested])
 }
 
+/// The names of the parts of the full suite.
+pub(crate) fn part_names() -> Vec<&'static str> {
+    FULL.iter().map(|part| part.name).collect()
+}
+
 /// `cargo xtask full`: the named parts of the full suite, or all of them.
 pub(crate) fn full(names: &[String]) -> Result<()> {
-    let known: Vec<&str> = FULL.iter().map(|part| part.name).collect();
-    for name in names {
-        let expected = known.join(", ");
-        ensure!(
-            known.contains(&name.as_str()),
-            "unknown part `{name}`; expected one of {expected}"
-        );
-    }
     let is_wanted = |part: &&Part| names.is_empty() || names.iter().any(|name| name == part.name);
     let mut results = Vec::new();
     for part in FULL.iter().filter(is_wanted) {

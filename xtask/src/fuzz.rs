@@ -9,9 +9,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
-use crate::flags;
 use crate::step::{self, cargo};
 
 /// Fuzz targets. Each is a file in `fuzz/targets` with seeds in `fuzz/seeds`.
@@ -58,18 +57,23 @@ const SHORT_SECONDS: u64 = 60;
 /// Environment variable that is set when cargo runs this program as a compiler wrapper.
 const COMPILING: &str = "FLOTILLA_FUZZ_COMPILING";
 
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The CPU time of all targets together.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Runs only this target.
+    #[arg(long, value_parser = TARGETS)]
+    target: Option<String>,
+}
+
 /// Fuzzes all targets, or the named one.
-pub(crate) fn run(args: &[String]) -> Result<()> {
-    let known = ["--seconds", "--target"];
-    let seconds = flags::number(args, &known, "--seconds", 60)?;
-    match flags::value(args, &known, "--target")? {
-        None => all(seconds),
-        Some(name) if TARGETS.contains(&name) => {
-            build(seconds)?;
-            target(name, seconds.max(1))
-        }
-        Some(name) => bail!("unknown target `{name}`; expected one of {}", TARGETS.join(", ")),
-    }
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let Some(name) = &options.target else {
+        return all(options.seconds);
+    };
+    build(options.seconds)?;
+    target(name, options.seconds.max(1))
 }
 
 /// Fuzzes every target for an equal part of the time. A target uses one core, so two run at once.

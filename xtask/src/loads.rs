@@ -6,33 +6,77 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::step::{self, cargo};
-use crate::{check, flags, tools};
+use crate::{check, tools};
+
+#[derive(clap::Args)]
+pub(crate) struct Crash {
+    /// The number of kills.
+    #[arg(long, default_value_t = 100)]
+    rounds: u64,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Hostile {
+    /// The time within which a well-behaved client must always be served.
+    #[arg(long, value_name = "MS", default_value_t = 250)]
+    within: u64,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Budget {
+    /// The size of the random rollouts, as a multiple of the usual one.
+    #[arg(long, default_value_t = 10)]
+    scale: u64,
+    /// The seed of the rollouts.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The backlog that a new node copies.
+    #[arg(long, value_name = "MIB", default_value_t = 5 << 10)]
+    backlog: u64,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct RestartStorm {
+    /// Chooses this task instead of the measurement of admissions.
+    #[arg(long, required = true)]
+    restart: bool,
+    /// The number of clients.
+    #[arg(long, default_value_t = 20_000)]
+    clients: u64,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Program {
+    /// The program to measure, instead of a new release build.
+    #[arg(long, value_name = "FILE")]
+    flotilla: Option<String>,
+}
 
 /// `cargo xtask crash`: many rounds of `kill -9` under load.
-pub(crate) fn crash(args: &[String]) -> Result<()> {
-    let env = numbers(args, &[("--rounds", "FLOTILLA_CRASH_ROUNDS", 100)])?;
+pub(crate) fn crash(options: &Crash) -> Result<()> {
+    let env = [variable("FLOTILLA_CRASH_ROUNDS", options.rounds)];
     check::show(&["tests/crash::one_node::"], &env)
 }
 
 /// `cargo xtask hostile`: the attacks, with a short time limit for the bystander.
-pub(crate) fn hostile(args: &[String]) -> Result<()> {
-    let env = numbers(args, &[("--within", "FLOTILLA_SERVED_WITHIN_MS", 250)])?;
+pub(crate) fn hostile(options: &Hostile) -> Result<()> {
+    let env = [variable("FLOTILLA_SERVED_WITHIN_MS", options.within)];
     check::show(&["tests/hostile::"], &env)
 }
 
 /// `cargo xtask budget`: random rollouts, and the copy of a backlog to a new node.
-pub(crate) fn budget(args: &[String]) -> Result<()> {
-    let flags = [
-        ("--scale", "FLOTILLA_SCALE", 10),
-        ("--seed", "FLOTILLA_SEED", 1),
-        ("--backlog", "FLOTILLA_BACKLOG_MIB", 5 << 10),
+pub(crate) fn budget(options: &Budget) -> Result<()> {
+    let env = [
+        variable("FLOTILLA_SCALE", options.scale),
+        variable("FLOTILLA_SEED", options.seed),
+        variable("FLOTILLA_BACKLOG_MIB", options.backlog),
     ];
-    check::show(&["random_rollouts", "copies_a_backlog"], &numbers(args, &flags)?)
+    check::show(&["random_rollouts", "copies_a_backlog"], &env)
 }
 
 /// `cargo xtask storm --restart`: a fleet that reconnects at once. The clients are optimized, too.
-pub(crate) fn restart_storm(args: &[String]) -> Result<()> {
-    let env = numbers(args, &[("--clients", "FLOTILLA_STORM_CLIENTS", 20_000)])?;
+pub(crate) fn restart_storm(options: &RestartStorm) -> Result<()> {
+    let env = [variable("FLOTILLA_STORM_CLIENTS", options.clients)];
     let mut test = cargo();
     test.args("test --workspace --locked --release --test hostile-stories".split(' '))
         .envs(env);
@@ -43,22 +87,22 @@ pub(crate) fn restart_storm(args: &[String]) -> Result<()> {
 }
 
 /// `cargo xtask users`: three nodes with a million stored users.
-pub(crate) fn users(args: &[String]) -> Result<()> {
-    let env = [("FLOTILLA_PROGRAM", measured_program(args, "")?.into())];
+pub(crate) fn users(program: &Program) -> Result<()> {
+    let env = [("FLOTILLA_PROGRAM", measured_program(program, "")?.into())];
     check::show(&["tests/cluster::many_users::"], &env)
 }
 
 /// `cargo xtask restore`: a million sessions go into three nodes, and are backed up again.
-pub(crate) fn restore(args: &[String]) -> Result<()> {
-    let env = [("FLOTILLA_TEST_PROGRAM", measured_program(args, "")?.into())];
+pub(crate) fn restore(program: &Program) -> Result<()> {
+    let env = [("FLOTILLA_TEST_PROGRAM", measured_program(program, "")?.into())];
     check::show(&["a_million_sessions_are_restored"], &env)
 }
 
 /// `cargo xtask integrations`: the rate of each kind of target.
-pub(crate) fn integrations(args: &[String]) -> Result<()> {
+pub(crate) fn integrations(program: &Program) -> Result<()> {
     let needed = "mosquitto postgresql c++ cmake pkg-config libssl kcat openssl javac apache-kafka";
     tools::install(&Vec::from_iter(needed.split(' ')))?;
-    let env = [("FLOTILLA_PROGRAM", measured_program(args, "kafka")?.into())];
+    let env = [("FLOTILLA_PROGRAM", measured_program(program, "kafka")?.into())];
     check::show_with(
         &["what_each_target_carries", "what_kafka_carries"],
         check::KAFKA,
@@ -66,22 +110,13 @@ pub(crate) fn integrations(args: &[String]) -> Result<()> {
     )
 }
 
-/// Environment variables from flags. Each entry has the flag, the variable and the default.
-fn numbers(args: &[String], flags: &[(&str, &'static str, u64)]) -> Result<Vec<(&'static str, OsString)>> {
-    let known: Vec<&str> = flags.iter().map(|(flag, ..)| *flag).collect();
-    let mut env = Vec::new();
-    for &(flag, variable, default) in flags {
-        env.push((
-            variable,
-            flags::number(args, &known, flag, default)?.to_string().into(),
-        ));
-    }
-    Ok(env)
+fn variable(name: &str, number: u64) -> (&str, OsString) {
+    (name, number.to_string().into())
 }
 
 /// The program after `--flotilla`, or else a new release build with these features.
-fn measured_program(args: &[String], features: &str) -> Result<PathBuf> {
-    if let Some(path) = flags::value(args, &["--flotilla"], "--flotilla")? {
+fn measured_program(program: &Program, features: &str) -> Result<PathBuf> {
+    if let Some(path) = &program.flotilla {
         return std::fs::canonicalize(path).with_context(|| format!("the program {path}"));
     }
     step::run(

@@ -13,7 +13,7 @@ pub(crate) const TASKS: [&str; 9] = [
 ];
 
 /// Replaces this process with `measure`, so that its servers end when the task is killed.
-pub(crate) fn run(task: &str, args: &[String]) -> Result<()> {
+pub(crate) fn run(task: &str, args: &[&str]) -> Result<()> {
     Err(command(task).args(args).exec()).context("starting cargo")
 }
 

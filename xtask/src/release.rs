@@ -17,62 +17,46 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{flags, step, tools};
+use crate::{step, tools};
 use binary::Binary;
 pub(crate) use build::{emulated_program, export};
 use components::Components;
 use contents::Contents;
 use files::Packer;
 
-const FLAGS: [&str; 6] = [
-    "--tag",
-    "--program",
-    "--cross-program",
-    "--only",
-    "--out",
-    "--compression",
-];
-const FORMATS: [&str; 4] = ["archive", "deb", "image", "chart"];
-
-/// The command line of the task.
-struct Options<'a> {
-    program: Option<&'a str>,
-    cross_program: Option<&'a str>,
-    formats: Vec<&'a str>,
-    out: PathBuf,
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The formats to make, separated by commas. By default, all but the chart.
+    #[arg(long, value_name = "FORMAT", value_delimiter = ',', value_parser = ["archive", "deb", "image", "chart"])]
+    only: Vec<String>,
+    /// The folder for the files, instead of target/dist.
+    #[arg(long, value_name = "FOLDER")]
+    out: Option<PathBuf>,
+    /// From 1 (fast) to 9 (small).
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..=9))]
     compression: u64,
+    /// Fails unless this tag is the version in Cargo.toml.
+    #[arg(long, value_name = "vVERSION")]
+    tag: Option<String>,
+    /// Packages this binary, instead of building one for this machine and one for aarch64.
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Also packages this binary for another architecture.
+    #[arg(long, value_name = "FILE", requires = "program")]
+    cross_program: Option<PathBuf>,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: &'a [String]) -> Result<Self> {
-        let value = |name| flags::value(args, &FLAGS, name);
-        let options = Self {
-            program: value("--program")?,
-            cross_program: value("--cross-program")?,
-            formats: value("--only")?.map_or_else(available_formats, |list| list.split(',').collect()),
-            out: value("--out")?.map_or(step::target_dir().join("dist"), |out| step::root().join(out)),
-            compression: flags::number(args, &FLAGS, "--compression", 9)?,
-        };
-        for format in &options.formats {
-            ensure!(
-                FORMATS.contains(format),
-                "--only {format}: expected one of {}",
-                FORMATS.join(", ")
-            );
-        }
-        ensure!(
-            (1..=9).contains(&options.compression),
-            "--compression: expected 1 (fast) to 9 (small)"
-        );
-        ensure!(
-            options.program.is_some() || options.cross_program.is_none(),
-            "--cross-program also needs --program, which prints the man page and the completions"
-        );
-        Ok(options)
+#[derive(clap::Args)]
+pub(crate) struct PgoOptions {
+    /// The features of the build.
+    #[arg(long, value_name = "LIST", default_value = build::FEATURES)]
+    features: String,
+}
+
+fn formats(options: &Options) -> Vec<&str> {
+    if !options.only.is_empty() {
+        return options.only.iter().map(String::as_str).collect();
     }
-}
-
-fn available_formats<'a>() -> Vec<&'a str> {
     // The chart needs helm, so it is packaged only on request.
     let mut formats = vec!["archive", "deb", "image"];
     if !step::exists("dpkg-deb", "--version") {
@@ -83,9 +67,13 @@ fn available_formats<'a>() -> Vec<&'a str> {
 }
 
 /// Builds or takes the binaries, and packages them.
-pub(crate) fn run(args: &[String]) -> Result<()> {
-    let options = Options::parse(args)?;
-    if let Some(tag) = flags::value(args, &FLAGS, "--tag")? {
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let formats = formats(options);
+    let out = match &options.out {
+        Some(out) => step::root().join(out),
+        None => step::target_dir().join("dist"),
+    };
+    if let Some(tag) = &options.tag {
         let expected = concat!("v", env!("CARGO_PKG_VERSION"));
         ensure!(
             tag == expected,
@@ -93,15 +81,15 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
         );
     }
     let packer = Packer::new(options.compression)?;
-    let (source, programs) = match options.program {
+    let (source, programs) = match &options.program {
         Some(program) => {
-            let given = [program].into_iter().chain(options.cross_program);
-            (step::root(), given.map(PathBuf::from).collect())
+            let given = [program].into_iter().chain(&options.cross_program);
+            (step::root(), given.cloned().collect())
         }
         None => build::last_commit()?,
     };
-    std::fs::create_dir_all(&options.out).with_context(|| options.out.display().to_string())?;
-    let staging = tempfile::TempDir::with_prefix_in(".staging-", &options.out)?;
+    std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
+    let staging = tempfile::TempDir::with_prefix_in(".staging-", &out)?;
     let binaries = programs
         .iter()
         .map(|program| Binary::without_debug_info(program, staging.path()));
@@ -111,20 +99,16 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
 
     let mut made = Vec::new();
     for binary in &binaries {
-        made.extend(package(binary, &contents, &packer, &options.formats)?);
+        made.extend(package(binary, &contents, &packer, &formats)?);
     }
-    if options.formats.contains(&"chart") {
+    if formats.contains(&"chart") {
         made.push(chart(&contents, staging.path())?);
     }
-    if options.formats.contains(&"image") {
-        image::write_root(native, &options.out.join("image"))?;
+    if formats.contains(&"image") {
+        image::write_root(native, &out.join("image"))?;
     }
-    println!(
-        "\nrelease: flotilla {} is in {}",
-        contents.version,
-        options.out.display()
-    );
-    publish(&made, &options.out)?;
+    println!("\nrelease: flotilla {} is in {}", contents.version, out.display());
+    publish(&made, &out)?;
     if options.program.is_none()
         && let Some(missing) = build::missing_cross_tools()
     {
@@ -134,12 +118,11 @@ pub(crate) fn run(args: &[String]) -> Result<()> {
 }
 
 /// `cargo xtask pgo`: builds only the host's binary, from the working tree.
-pub(crate) fn pgo(args: &[String]) -> Result<()> {
-    let features = flags::value(args, &["--features"], "--features")?;
+pub(crate) fn pgo(options: &PgoOptions) -> Result<()> {
     let build = build::Build {
         source: &step::root(),
         commit: "",
-        features: features.unwrap_or(build::FEATURES),
+        features: &options.features,
     };
     println!("\npgo: the binary is {}", build.for_host()?.display());
     Ok(())
@@ -182,8 +165,7 @@ fn chart(contents: &Contents, folder: &Path) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// Moves finished files to the output folder, and lists their checksums. Other files there are
-/// kept: `cargo build --profile dist` uses `target/dist`, too.
+/// Moves finished files to the output folder, and lists their checksums. Other files there stay.
 fn publish(made: &[PathBuf], out: &Path) -> Result<()> {
     let mut sums = String::new();
     for file in made {

@@ -7,22 +7,31 @@ use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{flags, step};
+use crate::step;
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The number of seeds of each simulation.
+    #[arg(long, default_value_t = 100)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
+    first: u64,
+    /// Runs only the simulations with this in their name.
+    #[arg(long, value_name = "NAME")]
+    only: Option<String>,
+}
 
 /// Runs each simulation with this number of seeds.
-pub(crate) fn run(args: &[String]) -> Result<()> {
-    let known = ["--seeds", "--first", "--only"];
-    let seeds = flags::number(args, &known, "--seeds", 100)?;
-    let first = flags::number(args, &known, "--first", 1)?;
-    let only = flags::value(args, &known, "--only")?;
+pub(crate) fn run(options: &Options) -> Result<()> {
     let mut command = step::cargo();
     command.args(["test", "--locked", "--profile", "simulation"]);
     command.args(["--package", "simulation", "--test", "simulation", "--"]);
-    command.args(only);
+    command.args(&options.only);
     // Each test spreads its seeds over all cores.
     command.args(["--nocapture", "--test-threads", "1"]);
-    command.env("SIMULATION_SEEDS", seeds.to_string());
-    command.env("SIMULATION_FIRST", first.to_string());
+    command.env("SIMULATION_SEEDS", options.seeds.to_string());
+    command.env("SIMULATION_FIRST", options.first.to_string());
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use clap::builder::PossibleValuesParser;
 use test_tools::catalog::{self, Source, TOOLS};
 
 use crate::step;
@@ -21,14 +22,22 @@ const SERVICES: [&str; 9] = [
     "victoria-metrics",
 ];
 
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Installs only these tools.
+    #[arg(value_name = "NAME", value_parser = PossibleValuesParser::new(all_names()))]
+    names: Vec<String>,
+}
+
 /// `cargo xtask tools`: installs the named tools, or all of them.
-pub(crate) fn run(args: &[String]) -> Result<()> {
-    let mut names: Vec<&str> = TOOLS.iter().map(|tool| tool.name).collect();
-    if let Some(unknown) = args.iter().find(|name| !names.contains(&name.as_str())) {
-        anyhow::bail!("unknown tool `{unknown}`; expected one of {}", names.join(", "));
-    }
-    names.retain(|name| args.is_empty() || args.iter().any(|wanted| wanted == name));
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let mut names = all_names();
+    names.retain(|name| options.names.is_empty() || options.names.iter().any(|wanted| wanted == name));
     install(&names)
+}
+
+fn all_names() -> Vec<&'static str> {
+    TOOLS.iter().map(|tool| tool.name).collect()
 }
 
 /// The path of a tool, which is installed first if it is missing.

@@ -3,10 +3,10 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::step::{self, cargo};
-use crate::{check, flags, release};
+use crate::{check, release};
 
 /// The commit of the last release, from which `cargo xtask full` upgrades.
 pub(crate) const LAST_RELEASE: &str = "4628fdb6";
@@ -15,19 +15,27 @@ pub(crate) const OLD_PROGRAM: &str = "FLOTILLA_OLD_PROGRAM";
 /// Environment variable with the commit of that version, for its chart.
 pub(crate) const OLD_COMMIT: &str = "FLOTILLA_OLD_COMMIT";
 
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// The commit of the older version.
+    #[arg(long, value_name = "COMMIT", default_value = LAST_RELEASE)]
+    from: String,
+    /// The program of the older version, if it is built already.
+    #[arg(long, value_name = "FILE", conflicts_with = "from")]
+    program: Option<String>,
+    /// Writes the data directories that tests/upgrade reads, instead of upgrading.
+    #[arg(long, value_name = "LAYOUT")]
+    write: Option<String>,
+}
+
 /// Runs the upgrade, or writes the data.
-pub(crate) fn run(args: &[String]) -> Result<()> {
-    let known = ["--from", "--program", "--write"];
-    let from = flags::value(args, &known, "--from")?;
-    let program = flags::value(args, &known, "--program")?;
-    let layout = flags::value(args, &known, "--write")?;
-    let program = match (from, program) {
-        (commit, None) => build(commit.unwrap_or(LAST_RELEASE))?,
-        (None, Some(program)) => std::fs::canonicalize(program).with_context(|| program.to_owned())?,
-        _ => bail!("give the old version by either `--from COMMIT` or `--program FILE`"),
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let program = match &options.program {
+        Some(program) => std::fs::canonicalize(program).with_context(|| program.clone())?,
+        None => build(&options.from)?,
     };
     let mut env = vec![(OLD_PROGRAM, program.into())];
-    let Some(layout) = layout else {
+    let Some(layout) = &options.write else {
         return check::show(check::UPGRADES, &env);
     };
     env.push(("FLOTILLA_WRITE_LAYOUT", layout.into()));

@@ -5,9 +5,12 @@ use std::process::Command;
 #[test]
 fn a_mistake_is_named_and_leaves_no_files() {
     for (line, expected) in [
-        ("--program /bin/true --only rpm", "one of archive, deb, image"),
-        ("--program /bin/true --compression 0", "1 (fast) to 9"),
-        ("--cross-program /bin/true", "also needs --program"),
+        (
+            "--program /bin/true --only rpm",
+            "possible values: archive, deb, image",
+        ),
+        ("--program /bin/true --compression 0", "0 is not in 1..=9"),
+        ("--cross-program /bin/true", "not provided:\n  --program"),
         ("--program missing", "missing cannot be read"),
         (
             "--program README.md",
