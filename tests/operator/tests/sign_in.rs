@@ -190,6 +190,15 @@ async fn a_deletion_revokes_the_earlier_jwts_of_people_and_devices() -> Result<(
     ensure!(accepted("acme", None).await? == [true; 2]);
     let delete = || operator.post("/api/v1/tenants/acme/deletion", &json!({}));
     wait_for(async || delete().is_ok_and(|step| step["is_done"] == true), LIMIT).await?;
+    // The last step of a deletion also revokes the JWTs that were issued after its first one.
+    let revoked_ms = || {
+        let bans = operator.get("/api/v1/bans?filter=acme/jwt").ok()?;
+        bans["items"][0]["since_ms"].as_u64()
+    };
+    let first_ms = revoked_ms().unwrap_or(u64::MAX);
+    let is_renewed =
+        async || delete().is_ok() && revoked_ms().is_some_and(|ms| ms.saturating_sub(first_ms) > 100);
+    wait_for(is_renewed, LIMIT).await?;
     operator
         .ask("DELETE", "/api/v1/tenants/acme/suspension", None)?
         .good()?;
