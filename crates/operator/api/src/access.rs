@@ -26,11 +26,9 @@ pub struct Caller {
     #[schema(value_type = GrantedBy)]
     pub by: String,
     /// The person, or the name of the token. `None`: it has none.
-    #[serde(default)]
     #[schema(required)]
     pub name: Option<String>,
     /// The tenant that the role is bound to. `None`: it is for the whole cluster.
-    #[serde(default)]
     #[schema(required)]
     pub tenant: Option<String>,
 }

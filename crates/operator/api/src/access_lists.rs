@@ -137,7 +137,6 @@ pub struct RulesView {
     #[schema(required)]
     pub file: Option<String>,
     /// Rules that probably do not do what they are meant to.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 
@@ -339,7 +338,6 @@ pub struct Imported {
     /// Number of entries.
     pub imported: usize,
     /// Effects that may be unexpected, as in the header `Flotilla-Warning`.
-    #[serde(default)]
     pub warnings: Vec<String>,
 }
 

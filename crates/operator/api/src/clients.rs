@@ -39,7 +39,6 @@ pub struct ClientView {
     pub connected: bool,
     /// Whether the state may be out of date: the client's node is down, or its shard or the
     /// answering node has no majority.
-    #[serde(default)]
     #[schema(required)]
     pub is_last_known: bool,
     /// Name of the node that the client is connected to.
@@ -55,7 +54,6 @@ pub struct ClientView {
     /// User name of the client. Empty if anonymous.
     pub user: String,
     /// Whether the session is persistent: it outlives the connection.
-    #[serde(default)]
     #[schema(required)]
     pub persistent: bool,
     /// Number of subscriptions, including shared and non-persistent ones.
@@ -71,8 +69,7 @@ pub struct ClientView {
     /// Address of the client, if known to the answering node.
     #[schema(required)]
     pub address: Option<String>,
-    /// The end of the session's last connection. `None` if none has ended, or an older version
-    /// served it.
+    /// The end of the session's last connection. `None` if no end is recorded.
     #[schema(required)]
     pub last_disconnect: Option<LastDisconnect>,
 }
@@ -156,7 +153,6 @@ pub struct Retired {
     /// Whether there was a session.
     pub session: bool,
     /// Number of the client's timers that were cancelled.
-    #[serde(default)]
     pub timers: usize,
     /// Topics whose retained messages were deleted.
     pub retained: Vec<String>,
@@ -175,12 +171,10 @@ pub struct ClientDetail {
     /// that node did not respond.
     #[schema(required)]
     pub connection: Option<ConnectionView>,
-    /// The will. `None` if there is none, or the replica that answered has an older version.
-    #[serde(default)]
+    /// The will. `None` if there is none.
     #[schema(required)]
     pub will: Option<WillView>,
     /// The certificate of a connected client.
-    #[serde(default)]
     #[schema(required)]
     pub certificate: Option<ClientCertificate>,
     /// Subscriptions.
@@ -203,7 +197,6 @@ pub struct WillView {
     /// Will Delay Interval in seconds.
     pub delay_s: u32,
     /// Seconds for which it waits for the client to return: `mqtt.will_grace`, or 0.
-    #[serde(default)]
     pub grace_s: u32,
     /// Size of the payload.
     pub bytes: u64,
@@ -245,7 +238,7 @@ pub struct ConnectionView {
     pub persistent: bool,
     /// Number of unacknowledged messages.
     pub in_flight: u32,
-    /// `None` if the client's node has an older version.
+    /// The messages and bytes of this connection.
     #[schema(required)]
     pub traffic: Option<ClientTraffic>,
 }

@@ -16,7 +16,6 @@ pub struct ClusterStatus {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name_id: String,
     /// Whether the cluster waits for a restore, and admits no client.
-    #[serde(default)]
     pub awaits_restore: bool,
     /// Seconds since the start of the last complete backup. Absent before the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -13,7 +13,6 @@ pub struct ConfigComparison {
     /// The nodes whose files have changes that only a restart applies.
     pub needs_restart: Vec<PendingKeys>,
     /// The nodes that could not load their changed files, and use the previous ones.
-    #[serde(default)]
     pub failed_reloads: Vec<String>,
     /// Nodes that were not compared, with the reason.
     pub notes: Vec<String>,

@@ -63,7 +63,6 @@ pub struct DeadLetterView {
     /// Client id of the member that got the last delivery.
     pub member: String,
     /// The answer of an integration's target, or the PUBACK with which a member has refused it.
-    #[serde(default)]
     pub answer: String,
     /// Time at which the group stored the message, in milliseconds since the Unix epoch.
     pub stored_at_ms: u64,

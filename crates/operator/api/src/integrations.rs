@@ -60,24 +60,18 @@ pub struct IntegrationView {
     #[schema(required)]
     pub last_error_at_ms: Option<u64>,
     /// The failing message that has waited longest.
-    #[serde(default)]
     #[schema(required)]
     pub retried: Option<RetriedMessage>,
     /// Advice on its section, such as a field that no message has had.
-    #[serde(default)]
     pub hints: Vec<String>,
     /// Messages from a remote broker, or records from Kafka, that were published here since the
     /// integration last started on `node`.
-    #[serde(default)]
     pub received: u64,
     /// Those that were skipped in this time, because they cannot be published.
-    #[serde(default)]
     pub refused: u64,
     /// The rate of `received` over the last seconds.
-    #[serde(default)]
     pub received_per_second: f64,
     /// The records that wait in Kafka. Null unless a node consumes, and Kafka has answered it.
-    #[serde(default)]
     #[schema(required)]
     pub lag_records: Option<u64>,
     /// The group `$integration/NAME`, which has its backlog. The routes of streams rewind and
@@ -148,9 +142,7 @@ pub struct TrialResult {
     #[schema(required)]
     pub error: Option<String>,
     /// The request, rows or packet for the message, without secrets. Empty if it does not fit.
-    #[serde(default)]
     pub sent: String,
     /// Advice, such as the fields that the message lacks.
-    #[serde(default)]
     pub hints: Vec<String>,
 }

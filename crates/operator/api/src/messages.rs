@@ -109,7 +109,6 @@ pub struct RetainedView {
     pub publisher: String,
     /// Time at which it was stored, in milliseconds since the Unix epoch, to the second. `None` if
     /// a version before 0.6.0 has stored it.
-    #[serde(default)]
     #[schema(required)]
     pub stored_at_ms: Option<u64>,
     /// The shard that stores the message.
@@ -270,11 +269,9 @@ pub struct ReceiverReceipt {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Watched {
     /// Time in milliseconds since the Unix epoch.
-    #[serde(default)]
     #[schema(required)]
     pub at_ms: u64,
     /// Client id of the publisher. Empty for the broker and the HTTP API.
-    #[serde(default)]
     #[schema(required)]
     pub client_id: String,
     /// Topic.

@@ -22,7 +22,6 @@ pub struct NodeView {
     /// Git commit of the build.
     pub commit: String,
     /// Process id on its machine.
-    #[serde(default)]
     #[schema(required)]
     pub pid: u32,
     /// Seconds since the start of the process.
@@ -31,7 +30,6 @@ pub struct NodeView {
     #[schema(value_type = NodeState)]
     pub state: String,
     /// Whether the node is leaving the cluster, or has left it.
-    #[serde(default)]
     #[schema(required)]
     pub membership: LeaveState,
     /// Reaction to a lack of memory. 0: none, 1: heavy publishers are throttled, 2: new connections
@@ -54,7 +52,6 @@ pub struct DrainView {
     /// Clients still connected.
     pub remaining_connections: u64,
     /// The reason for the drain.
-    #[serde(default)]
     #[schema(required)]
     pub cause: DrainCause,
 }
@@ -145,7 +142,6 @@ pub struct CertificateView {
     /// Seconds until it expires. Negative if it has expired.
     pub expires_in_s: i64,
     /// Whether it is time to renew it.
-    #[serde(default)]
     pub expires_soon: bool,
     /// The reason, if others refuse it for another cause than its expiry.
     #[schema(required)]

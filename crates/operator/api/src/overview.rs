@@ -24,10 +24,8 @@ pub struct Overview {
     pub alarms: Vec<Alarm>,
     /// Restarts that would apply settings, and changes that would let the cluster carry more.
     /// They are no faults.
-    #[serde(default)]
     pub suggestions: Vec<String>,
     /// The reason why this node's answers may be out of date. `None` while they are current.
-    #[serde(default)]
     #[schema(required)]
     pub last_known: Option<String>,
 }
@@ -42,7 +40,6 @@ pub struct Totals {
     /// All subscriptions, including shared and non-persistent ones.
     pub subscriptions: u64,
     /// Subscriptions of persistent sessions.
-    #[serde(default)]
     #[schema(required)]
     pub persistent_subscriptions: u64,
     /// Messages queued for sessions.
@@ -50,7 +47,6 @@ pub struct Totals {
     /// Size of the queued messages.
     pub queued_bytes: u64,
     /// Unfinished messages of worker groups and integrations.
-    #[serde(default)]
     #[schema(required)]
     pub backlog_messages: u64,
     /// Retained messages.
@@ -113,10 +109,8 @@ pub struct NodeResources {
     /// Size of that volume.
     pub disk_total_bytes: u64,
     /// The uses of the volume, and the space left. `None` if the node did not report it.
-    #[serde(default)]
     pub disk: Option<RoomView>,
     /// The uses of the memory, and the amount left. `None` if the node did not report it.
-    #[serde(default)]
     pub memory: Option<RoomView>,
 }
 
@@ -127,8 +121,7 @@ pub struct RoomView {
     /// The level of use.
     pub state: RoomState,
     /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system` for
-    /// inodes and quotas, or a configuration key. Empty from a node of version 0.6.0.
-    #[serde(default)]
+    /// inodes and quotas, or a configuration key.
     pub limit: String,
     /// The bytes that are left until that limit.
     pub left_bytes: u64,
@@ -232,11 +225,9 @@ pub struct Alarm {
     /// The consequences, and what to do.
     pub text: String,
     /// Path of the runbook on the admin listener of any node.
-    #[serde(default)]
     #[schema(required, format = "uri-reference")]
     pub runbook_url: String,
     /// Path of the dashboard's page about its object. Empty if there is none.
-    #[serde(default)]
     #[schema(required, format = "uri-reference")]
     pub page_url: String,
 }

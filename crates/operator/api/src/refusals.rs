@@ -38,11 +38,9 @@ pub struct Refusals {
     /// Refusals, newest first.
     pub items: Vec<RefusalView>,
     /// Whether more refusals match than the limit allows.
-    #[serde(default)]
     #[schema(required)]
     pub more: bool,
     /// All kinds, in a fixed order.
-    #[serde(default)]
     #[schema(required)]
     pub kinds: Vec<RefusalKindView>,
     /// Missing parts of the list, with the reason.
@@ -70,7 +68,6 @@ pub struct RefusalView {
     /// Number of consecutive identical refusals, or of dropped messages.
     pub count: u64,
     /// Name of the kind.
-    #[serde(default)]
     #[schema(required, value_type = RefusalKindName)]
     pub kind: String,
     /// Name of the listener, if known.
@@ -94,7 +91,7 @@ pub struct RefusalView {
     pub reason_code: Option<u8>,
     /// The reason.
     pub reason: String,
-    /// The remedy. `None` from nodes of older versions.
+    /// The remedy. `None` if there is none.
     #[schema(required)]
     pub advice: Option<String>,
     /// Line number of the access rule that decided, from 1. `None` if there is none.

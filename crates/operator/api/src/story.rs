@@ -15,7 +15,6 @@ pub struct Story {
     /// Up to 20 dead letters that the client has published.
     pub dead_letters: Vec<GroupDeadLetter>,
     /// The latest refused logins of the client, newest first.
-    #[serde(default)]
     pub refused_logins: Vec<crate::RefusalView>,
     /// Missing information, with the reason.
     pub notes: Vec<String>,

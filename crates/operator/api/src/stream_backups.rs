@@ -181,6 +181,5 @@ pub struct StreamRestored {
     /// Number of newly stored messages. Unless `is_newer`, the others were restored earlier.
     pub restored: u64,
     /// Whether each message has gone to the partition with its saved number.
-    #[serde(default)]
     pub keeps_partitions: bool,
 }

@@ -81,10 +81,8 @@ pub struct StreamView {
     pub deliveries_max: u32,
     /// Whether the group gives stored QoS 0 messages with QoS 1 to members that have subscribed
     /// with QoS 1 or 2.
-    #[serde(default)]
     pub raise_qos_0: bool,
     /// The most unacknowledged messages of each member. 0: only the client's own window applies.
-    #[serde(default)]
     pub in_flight_max: u32,
     /// Whether all partitions have answered. If not, the following numbers are too low.
     pub is_complete: bool,
@@ -115,7 +113,6 @@ pub struct StreamView {
     pub members: Vec<GroupMemberView>,
     /// The settings that differ from its `[[streams]]` block in the configuration of the node that
     /// answers. Empty if that node has no such block.
-    #[serde(default)]
     pub config_differences: Vec<ConfigDifference>,
     /// Advice for a group whose work is divided unevenly. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -153,13 +150,10 @@ pub struct GroupMemberView {
     pub unfinished: u64,
     /// Messages that its access rules or Maximum Packet Size have forbidden on this connection. They
     /// wait for other members.
-    #[serde(default)]
     pub declined: u64,
     /// Messages finished per second, averaged over the last five to ten seconds.
-    #[serde(default)]
     pub finished_per_second: f64,
     /// Time for which it has had its oldest unfinished message. `None`: it has none.
-    #[serde(default)]
     pub oldest_unfinished_seconds: Option<u64>,
 }
 
@@ -213,7 +207,6 @@ pub struct Rewound {
     pub to_ms: u64,
     /// The backlog that a rewind to `now` has skipped, counted just before it. `None` for an
     /// earlier time, or if a partition did not answer.
-    #[serde(default)]
     #[schema(required)]
     pub skipped: Option<u64>,
 }

@@ -35,7 +35,6 @@ pub struct TenantView {
     /// The messages in its sessions' queues. A message counts once for each session.
     pub queued: Volume,
     /// Wills, messages with QoS 2 and receipts that are not published yet.
-    #[serde(default)]
     pub pending: Volume,
     /// The retained messages that count for its quota.
     pub retained: Volume,
@@ -88,7 +87,6 @@ pub struct TenantQuotas {
     /// Timers.
     pub timers_max: Volume,
     /// Streams and groups.
-    #[serde(default)]
     pub streams_max: u64,
     /// The bytes of `queued`, `pending`, `retained`, `timers` and `streams` together.
     pub stored_bytes_max: u64,
@@ -123,7 +121,6 @@ pub struct DeletionPreview {
     /// What is removed.
     pub removes: Belongings,
     /// The tokens that stop working, each with the value of its ban.
-    #[serde(default)]
     pub revokes: Vec<String>,
     /// The places that may hold the tenant's data, but belong to the operator.
     pub leaves: Vec<String>,

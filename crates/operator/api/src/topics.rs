@@ -64,7 +64,6 @@ pub struct RouteView {
     pub members: u64,
     /// The pattern that the filter fits, such as `devices/{key}/command`. Only the nodes of one
     /// shard hold the routes of such a filter. Without a pattern, every node does.
-    #[serde(default)]
     pub pattern: Option<String>,
 }
 
@@ -120,11 +119,9 @@ pub struct Explanation {
     /// Matching shared subscriptions.
     pub groups: Vec<ExplainedGroup>,
     /// Names of the streams that store the message.
-    #[serde(default)]
     #[schema(required)]
     pub streams: Vec<String>,
     /// Names of the integrations that store it. Their `when` is checked at the delivery.
-    #[serde(default)]
     #[schema(required)]
     pub integrations: Vec<String>,
     /// The shard that stores the retained message of the topic.
@@ -209,7 +206,6 @@ pub struct ExplainedGroup {
     /// The first members.
     pub members: Vec<ExplainedMember>,
     /// Whether the message waits in the group's backlog until a member has it.
-    #[serde(default)]
     #[schema(required)]
     pub is_stored: bool,
 }

@@ -47,6 +47,7 @@ mod tests {
             crate::typed(&json!({
                 "name": name, "node_id": name, "version": "", "commit": "", "uptime_s": 0,
                 "state": "ready", "overload_level": 0, "drain": null, "listeners": [],
+                "pid": 1, "membership": api::LeaveState::default(),
             }))
         })
     }

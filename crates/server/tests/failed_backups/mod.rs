@@ -7,7 +7,7 @@ use std::process::Stdio;
 use super::{Running, flotilla, wait_for};
 
 /// Both a page of a list and the status of a cluster, with which a backup of sessions begins.
-const FIRST_ANSWER: &str = r#"{"items": [], "next": "more",
+const FIRST_ANSWER: &str = r#"{"items": [], "next": "more", "awaits_restore": false,
     "cluster_id": "c", "node": "n", "ready": true, "shards": 1, "members": []}"#;
 
 /// Accepts the next request of `ctl`, and reads its head.
