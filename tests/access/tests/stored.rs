@@ -277,7 +277,7 @@ async fn first_rule_applies_to_a_will_that_is_waiting() -> Result<()> {
     drop(world.client(ANNA, options).await?);
     let is_away = async || {
         world
-            .ctl("clients --away")
+            .ctl("clients --offline")
             .is_ok_and(|clients| clients.contains("anna"))
     };
     wait_for(is_away, Duration::from_secs(20)).await?;

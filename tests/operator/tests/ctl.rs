@@ -95,7 +95,7 @@ async fn exit_codes_tell_scripts_what_happened() {
     assert_eq!(with(&["retained", "show", "nothing"]), 4);
     assert_eq!(with(&["publish", "a/b", "hello"]), 0);
     assert_eq!(with(&["publish", "a/+", "hello"]), 3);
-    assert_eq!(with(&["clients", "list", "--away", "--connected"]), 2);
+    assert_eq!(with(&["clients", "list", "--offline", "--connected"]), 2);
     assert_eq!(with(&["--admin", "127.0.0.1:1", "overview"]), 1);
 }
 

@@ -12,12 +12,6 @@ use crate::dashboard;
 const TEMPLATE: &str = include_str!("dashboard/document.html");
 /// Maximum number of folders that a relative link climbs.
 const DEPTH_MAX: usize = 8;
-/// Addresses that earlier versions served, each with the page that has its content now.
-const MOVED: [(&str, &str); 3] = [
-    ("/docs/containers", "/docs/planning"),
-    ("/docs/scaling", "/docs/planning"),
-    ("/docs/testing", "/docs/internals/testing"),
-];
 
 /// The manual and the runbooks, as the build script of the program has rendered them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,8 +25,6 @@ impl Manual {
     /// the repository with the same names.
     pub fn find(self, path: &str) -> Option<&'static str> {
         let path = path.strip_suffix(".md").unwrap_or(path);
-        let moved = MOVED.iter().find(|(old, _)| *old == path);
-        let path = moved.map_or(path, |(_, new)| new);
         self.pages
             .iter()
             .find_map(|(known, html)| (*known == path).then_some(*html))

@@ -90,8 +90,8 @@ fn grant(settings: &Admin, token: ValidToken) -> Result<Granted, AdminError> {
         let correction = if token.groups == own_groups {
             ""
         } else {
-            ". Since version 0.7.0 its text is one group, also with spaces: list that whole text, or let \
-             the identity provider send a list"
+            ", and its text is one group, also with spaces: list that whole text, or let the \
+             identity provider send a list"
         };
         return Err(AdminError::Forbidden(format!(
             "{person:?} has no role: the claim {:?} has no group that admin.jwt_*_groups list{correction}",

@@ -311,7 +311,7 @@ pub(crate) struct ClientFlags {
     #[arg(long)]
     pub(crate) connected: bool,
     /// Only offline clients with a persistent session.
-    #[arg(long, alias = "away", conflicts_with = "connected")]
+    #[arg(long, conflicts_with = "connected")]
     pub(crate) offline: bool,
     /// Only clients connected to this node, given by name or id.
     #[arg(long, value_name = "NODE")]

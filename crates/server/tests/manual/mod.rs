@@ -36,14 +36,17 @@ fn every_link_leads_to_a_served_page_and_heading() {
 
 #[test]
 fn addresses_of_the_last_release_still_work() {
-    let pages = "README access-rules api audit-log authentication backup benchmarks bridges \
-                 certificates configuration containers ctl dashboard devices full-disk \
-                 getting-started guarantees install integrations kafka kubernetes metrics \
-                 migrating operations overload postgresql presence pub-sub refusals rollouts \
-                 routes scaling security sick-nodes streams sys-topics tenants testing tls \
-                 upgrades users webhooks access-rules#rule-syntax users#import-and-export";
+    let pages = "README access-rules api audit-log authentication auto-subscribe backup benchmarks \
+                 bridges certificates client-libraries commands comparison concepts configuration \
+                 control-characters ctl dashboard devices full-disk getting-started guarantees \
+                 home-assistant import install integrations kafka kafka-connection kafka-to-devices \
+                 kubernetes login-service machines marker metrics migrating nodes-that-differ operations \
+                 overload planning postgresql pre-shared-keys presence pub-sub reconnects recovery \
+                 refusals replay republish rollouts routes security sender sick-nodes sign-in sites \
+                 slow-devices sparkplug streams sys-topics templates tenants time-series timers tls \
+                 traffic upgrades users webhooks wills access-rules#rule-syntax users#import-and-export";
     for page in pages.split(' ') {
-        assert_served(&format!("/docs/{page}"), "version 0.2.0");
+        assert_served(&format!("/docs/{page}"), "version 0.7.0");
     }
 }
 

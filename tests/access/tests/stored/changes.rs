@@ -257,7 +257,7 @@ async fn any_node_previews_all_sessions_and_goes_back_to_earlier_rules() -> Resu
     away.subscribe("house/+", 1).await?;
     drop(away);
     // The replicas of the asked node may lag.
-    let is_known = async || at(2, "clients --away").is_ok_and(|clients| clients.contains("away"));
+    let is_known = async || at(2, "clients --offline").is_ok_and(|clients| clients.contains("away"));
     wait_for(is_known, Duration::from_secs(20)).await?;
     let is_known = async || at(2, "clients").is_ok_and(|clients| clients.contains("here"));
     wait_for(is_known, Duration::from_secs(20)).await?;

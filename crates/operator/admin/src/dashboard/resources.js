@@ -3,7 +3,7 @@
 import { h } from './dom.js';
 import { bytes, counted, span } from './format.js';
 import { live, nodeLink, numbersOf } from './live.js';
-import { hint, table } from './widgets.js';
+import { table } from './widgets.js';
 
 /// Shares of a limit from which a bar is coloured as a warning, and as a problem.
 const [WARN, BAD] = [0.75, 0.9];
@@ -87,7 +87,7 @@ export function resourceTable({ cluster }) {
   return table(
     [
       ['Node', ({ node_id }) => nodeLink(node_id)],
-      ['Version', ({ node_id }) => version(numbersOf(node_id)), 'side-cell'],
+      ['Version', ({ node_id }) => numbersOf(node_id)?.resources?.version ?? '–', 'side-cell'],
       ['CPU', ({ node_id }) => resourcesOf(node_id).CPU],
       ['Memory', memory, 'text'],
       ['Disk', disk, 'text'],
@@ -95,9 +95,4 @@ export function resourceTable({ cluster }) {
     ],
     cluster.members,
   );
-}
-
-function version(numbers) {
-  if (!numbers) return '–';
-  return numbers.resources?.version ?? hint('older');
 }

@@ -18,7 +18,7 @@ pub(crate) async fn compare_config(this: ThisNode) -> Reply<ConfigComparison> {
             (true, Some(_)) => continue,
             (true, None) => "did not respond: its last known settings were compared",
             (false, None) => "did not respond, and was not compared",
-            (false, Some(_)) => "is starting or has an older version, and was not compared",
+            (false, Some(_)) => "is starting, and was not compared",
         };
         notes.push(format!("{} {reason}.", names.get(*node)));
     }
