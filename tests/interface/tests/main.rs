@@ -5,7 +5,7 @@ mod support;
 
 use anyhow::{Context, Result, ensure};
 use broker::config::Config;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::{Difference, Names, add_schema, check, judge, read};
 
@@ -26,11 +26,19 @@ fn add_command(names: &mut Names, path: &str, command: &clap::Command) {
             (true, true) => "required value",
         };
         let long = argument.get_long().into_iter();
-        let long = long.chain(argument.get_all_aliases().unwrap_or_default());
+        let long = long.chain(argument.get_visible_aliases().unwrap_or_default());
         let mut called: Vec<String> = long.map(|name| format!("--{name}")).collect();
         called.extend(argument.get_short().map(|name| format!("-{name}")));
         if argument.is_positional() {
             called.push(format!("<{}>", argument.get_id()));
+        }
+        let aliases = argument.get_aliases().unwrap_or_default();
+        let mut hidden: Vec<String> = aliases.iter().map(|name| format!("--{name}")).collect();
+        if argument.is_hide_set() {
+            hidden.append(&mut called);
+        }
+        for name in hidden {
+            names.add_hidden(format!("{path} {name}"), kind);
         }
         for name in called {
             names.add(format!("{path} {name}"), kind);
@@ -85,7 +93,27 @@ fn routes_and_fields_of_the_api_stay() -> Result<()> {
             add_operation(&mut names, &route, operation, &document);
         }
     }
+    add_hidden_parameters(&mut names);
     check("api", "Routes, parameters and fields of the API", &names)
+}
+
+/// Adds the switches that the API accepts although its document does not show them.
+fn add_hidden_parameters(names: &mut Names) {
+    for (path, query) in [
+        ("sessions", json!(api::SavedSessionsQuery::default())),
+        ("streams/backup", json!(api::SavedStreamsQuery::default())),
+        (
+            "streams/backup/messages",
+            json!(api::StreamMessagesQuery::default()),
+        ),
+    ] {
+        for (name, value) in query.as_object().into_iter().flatten() {
+            let name = format!("GET /api/v1/{path} ?{name}");
+            if value.is_boolean() && names.kind(&name).is_none() {
+                names.add_hidden(name, "boolean");
+            }
+        }
+    }
 }
 
 fn add_operation(names: &mut Names, route: &str, operation: &Value, document: &Value) {
@@ -186,5 +214,26 @@ fn a_removed_name_fails_and_a_new_name_must_be_listed() -> Result<()> {
         told.contains("cargo xtask update") && told.contains("a --new"),
         "{told}"
     );
+    Ok(())
+}
+
+#[test]
+fn a_hidden_name_is_promised_only_if_the_last_release_showed_it() -> Result<()> {
+    let flag = |name: &'static str| clap::Arg::new(name).long(name);
+    let names_of = |flags: &[clap::Arg]| {
+        let mut names = Names::default();
+        add_command(&mut names, "a", &clap::Command::new("a").args(flags));
+        names
+    };
+    let promised = Names::parse("a: command\na --kept: value\na --shown-once: value\n")?;
+    let with_hidden = names_of(&[
+        flag("kept").alias("alias"),
+        flag("shown-once").hide(true),
+        flag("secret").hide(true),
+    ]);
+    let difference = promised.compare(&with_hidden);
+    ensure!(difference == Difference::default(), "{difference:?}");
+    let difference = promised.compare(&names_of(&[flag("kept")]));
+    ensure!(difference.gone == ["a --shown-once"], "{difference:?}");
     Ok(())
 }

@@ -1,5 +1,8 @@
-//! Compares the names that users rely on with lists of promised names. A promised name must not
-//! disappear.
+//! Compares the names that users rely on with lists of promised names. A name is promised once the
+//! manual, the help or the OpenAPI document shows it, and must not disappear then.
+//!
+//! A hidden name is not added to a list. If it is there already, it stays promised until the lists
+//! are written anew after a release.
 
 mod schema;
 
@@ -17,7 +20,11 @@ const SEPARATOR: &str = ": ";
 
 /// Names, each with its types.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Names(BTreeMap<String, BTreeSet<String>>);
+pub(crate) struct Names {
+    kinds: BTreeMap<String, BTreeSet<String>>,
+    /// The names that work, but are not shown to users.
+    hidden: BTreeSet<String>,
+}
 
 /// Difference between the promised and the current names.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,15 +33,21 @@ pub(crate) struct Difference {
     pub(crate) gone: Vec<String>,
     /// Names whose type has changed, with both types.
     pub(crate) changed: Vec<String>,
-    /// Names that are not on the list.
+    /// Shown names that are not on the list.
     pub(crate) added: Vec<String>,
 }
 
 impl Names {
     /// Adds a name, or further types of a known name. `integer or null` counts as two types.
     pub(crate) fn add(&mut self, name: impl Into<String>, kinds: &str) {
-        let known = self.0.entry(name.into()).or_default();
+        let known = self.kinds.entry(name.into()).or_default();
         known.extend(kinds.split(" or ").map(str::to_owned));
+    }
+
+    /// Like `add`, for a name that is not shown to users.
+    pub(crate) fn add_hidden(&mut self, name: String, kinds: &str) {
+        self.hidden.insert(name.clone());
+        self.add(name, kinds);
     }
 
     /// Parses a list: one name and type per line, with comments behind `#`.
@@ -52,8 +65,9 @@ impl Names {
         Ok(names)
     }
 
-    fn kind(&self, name: &str) -> Option<String> {
-        let kinds = self.0.get(name)?;
+    /// The types of a name. `None` if it is unknown.
+    pub(crate) fn kind(&self, name: &str) -> Option<String> {
+        let kinds = self.kinds.get(name)?;
         Some(kinds.iter().map(String::as_str).collect::<Vec<_>>().join(" or "))
     }
 
@@ -61,7 +75,7 @@ impl Names {
         let mut text = format!(
             "# {subject} that users rely on, with their types. A test fails when one is gone.\n# After an addition: {RENEW}\n"
         );
-        for name in self.0.keys() {
+        for name in self.kinds.keys() {
             let kind = self.kind(name).unwrap_or_default();
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{name}{SEPARATOR}{kind}");
@@ -72,7 +86,7 @@ impl Names {
     /// Compares the promised names with the current ones.
     pub(crate) fn compare(&self, today: &Self) -> Difference {
         let mut difference = Difference::default();
-        for name in self.0.keys() {
+        for name in self.kinds.keys() {
             match (self.kind(name), today.kind(name)) {
                 (_, None) => difference.gone.push(name.clone()),
                 (was, is) if was != is => difference.changed.push(format!(
@@ -83,8 +97,8 @@ impl Names {
                 _ => {}
             }
         }
-        let is_new = |name: &&String| !self.0.contains_key(*name);
-        difference.added = today.0.keys().filter(is_new).cloned().collect();
+        let is_new = |name: &&String| !self.kinds.contains_key(*name) && !today.hidden.contains(*name);
+        difference.added = today.kinds.keys().filter(is_new).cloned().collect();
         difference
     }
 }
@@ -100,12 +114,8 @@ pub(crate) fn check(list: &str, subject: &str, today: &Names) -> Result<()> {
     let mut promised = Names::parse(&std::fs::read_to_string(&path).unwrap_or_default())?;
     if std::env::var_os("FLOTILLA_UPDATE").is_some() {
         for name in promised.compare(today).added {
-            promised.0.extend(
-                today
-                    .0
-                    .get_key_value(&name)
-                    .map(|(name, kind)| (name.clone(), kind.clone())),
-            );
+            let kinds = today.kinds[&name].clone();
+            promised.kinds.insert(name, kinds);
         }
         std::fs::write(&path, promised.text(subject)).with_context(|| path.display().to_string())?;
     }
@@ -120,8 +130,8 @@ pub(crate) fn judge(list: &str, difference: &Difference) -> Result<()> {
     let Difference { gone, changed, added } = difference;
     ensure!(
         gone.is_empty() && changed.is_empty(),
-        "users rely on what is gone or has another type. Keep the old name working beside the new one. Only if no release had it, \
-         delete its line in tests/interface/lists/{list}.txt\ngone:\n  {}\nchanged:\n  {}",
+        "users rely on what is gone or has another type. Keep the old name working beside the new one. Only if the last \
+         release did not show it in its manual, help or OpenAPI document, delete its line in tests/interface/lists/{list}.txt\ngone:\n  {}\nchanged:\n  {}",
         gone.join("\n  "),
         changed.join("\n  ")
     );

@@ -2,8 +2,9 @@
 //! ctl` and the OpenAPI document all use these types, and the comments are that document's text.
 //! [`routes`] names the types of each route.
 //!
-//! Keys are part of the public interface: they are never renamed, and keep their meaning. A new key
-//! of a response needs `#[serde(default)]`, since `ctl` may ask an older node.
+//! A key that the document of the last release shows keeps its name and meaning. `ctl` may ask a node
+//! of that release, so a newer key of a response needs `#[serde(default)]` until the next one. Keys of
+//! backups and of the history are stored, and keep their defaults for good.
 
 /// Defines the schema of a text that has one of these values. The field stays a `String`, so that
 /// `ctl` can show values that a newer node has added.
