@@ -103,7 +103,7 @@ yes
 {{- $log := mergeOverwrite (dict "format" "json") (default dict $config.log) -}}
 {{- $seed := printf "dns:%s:%d" (include "flotilla.domain" .) (int .Values.cluster.port) -}}
 {{- $cluster := mergeOverwrite (default dict $config.cluster) (dict "listen" (printf "%s:%d" .Values.bindAddress (int .Values.cluster.port)) "seeds" (list $seed) "expect" .Values.replicaCount) -}}
-{{- if and (include "flotilla.backup" . | fromJson).restore (not (include "flotilla.imageIsBefore07" .)) -}}
+{{- if (include "flotilla.backup" . | fromJson).restore -}}
 {{- $_ := set $cluster "await_restore" true -}}
 {{- end -}}
 {{- if eq .Values.cluster.tls.mode "none" -}}{{- $_ := set $cluster "insecure" true -}}{{- end -}}

@@ -1,18 +1,3 @@
-{{/* `yes` if the image is of a version without `prepare-upgrade` and `restore --wait`. */}}
-{{- define "flotilla.imageIsBefore03" -}}
-{{- if regexMatch "^v?0[.][12][.]" (toString .Values.image.tag) -}}yes{{- end -}}
-{{- end -}}
-
-{{/* `yes` if the image is of a version without `create-secret` and `restore --once`. */}}
-{{- define "flotilla.imageIsBefore04" -}}
-{{- if regexMatch "^v?0[.][123]([.-]|$)" (toString .Values.image.tag) -}}yes{{- end -}}
-{{- end -}}
-
-{{/* `yes` if the image is older than version 0.7, which can wait for a restore. */}}
-{{- define "flotilla.imageIsBefore07" -}}
-{{- if regexMatch "^v?0[.][1-6]([.-]|$)" (toString .Values.image.tag) -}}yes{{- end -}}
-{{- end -}}
-
 {{/* `yes` if Helm itself applies this rendering, and so runs its hooks in order. Empty for `helm
      template` and Argo CD, where a look-up returns not even an empty list. */}}
 {{- define "flotilla.isLive" -}}
@@ -21,12 +6,12 @@
 
 {{/* `yes` if the hook runs before upgrades and rollbacks, otherwise empty. */}}
 {{- define "flotilla.hasHook" -}}
-{{- if and (dig "enabled" true (default dict .Values.upgradeHook)) (not (include "flotilla.imageIsBefore03" .)) -}}yes{{- end -}}
+{{- if dig "enabled" true (default dict .Values.upgradeHook) -}}yes{{- end -}}
 {{- end -}}
 
 {{/* `yes` if a Job creates the nodes' secret. A rendering without look-ups would replace it each time. */}}
 {{- define "flotilla.hasSecretHook" -}}
-{{- if not (or (include "flotilla.isLive" .) (include "flotilla.imageIsBefore04" .)) -}}yes{{- end -}}
+{{- if not (include "flotilla.isLive" .) -}}yes{{- end -}}
 {{- end -}}
 
 {{/* Annotations of the objects that the scale guard checks, as JSON. The confirmation is also set

@@ -63,9 +63,5 @@ data:
 {{- range $name := without (uniq $names) "" (include "flotilla.configMap" .) -}}
 {{- with lookup "v1" "ConfigMap" $.Release.Namespace $name -}}{{- $_ := set $maps $name .data -}}{{- end -}}
 {{- end -}}
-{{- /* Without look-ups, pods that are held back may be of chart 0.2.0, which used this name. */}}
-{{- if and .Values.updatePartition (not $set) (not $maps) -}}
-{{- $_ := set $maps $full (include "flotilla.configData" . | fromYaml).data -}}
-{{- end -}}
 {{- toJson $maps -}}
 {{- end -}}

@@ -67,18 +67,11 @@ spec:
 {{- end }}
 {{- if $backup.restore }}
 {{- $path := ternary "/backup" (printf "/backup/%s" $backup.restore) (eq $backup.restore "latest") }}
-{{- $canWait := not (include "flotilla.imageIsBefore03" .) }}
-{{- $args := list "ctl" "restore" $path }}
-{{- if $canWait }}
-{{- $args = append $args "--wait=900" }}
-{{- end }}
-{{- if not (include "flotilla.imageIsBefore04" .) }}
-{{- $args = append $args (print "--once=" (list $backup.restore $backup.restoreId | compact | join "/")) }}
+{{- $once := list $backup.restore $backup.restoreId | compact | join "/" }}
+{{- $args := list "ctl" "restore" $path "--wait=900" (print "--once=" $once) }}
 {{- if $backup.restoreAllTimers }}
 {{- $args = append $args "--all-timers" }}
 {{- end }}
-{{- end }}
-{{- if not (include "flotilla.imageIsBefore07" .) }}
 {{- if not $backup.restoreReplaces }}
 {{- $args = append $args "--copy" }}
 {{- else if $backup.restoreWillWait }}
@@ -86,7 +79,6 @@ spec:
 {{- end }}
 {{- if $backup.restoreRewindsKafka }}
 {{- $args = append $args "--rewind-kafka" }}
-{{- end }}
 {{- end }}
 {{- $pod := include "flotilla.backupPod" (list . "restore" $args) }}
 ---
@@ -101,8 +93,7 @@ metadata:
     app.kubernetes.io/component: restore
   {{- include "flotilla.annotations" (list . dict) }}
 spec:
-  {{- /* With an image that cannot wait, the first attempts fail while the new cluster forms. */}}
-  backoffLimit: {{ ternary 0 8 $canWait }}
+  backoffLimit: 0
   podFailurePolicy:
     rules:
       # An evicted restore is repeated.

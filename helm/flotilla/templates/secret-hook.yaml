@@ -38,13 +38,11 @@ spec:
 {{- end }}
 {{- $args := list "create-secret" (print "--name=" $secret) (print "--domain=" (include "flotilla.domain" .))
       (print "--days=" (int .Values.cluster.tls.validityDays)) }}
-{{- /* Helm's marks of ownership let an earlier chart adopt the secret. */}}
-{{- $labels := dict "flotilla/created-by" "hook" "app.kubernetes.io/managed-by" "Helm" }}
-{{- $annotations := dict "meta.helm.sh/release-name" .Release.Name "meta.helm.sh/release-namespace" .Release.Namespace }}
+{{- $labels := dict "flotilla/created-by" "hook" }}
 {{- range $key, $value := merge $labels .Values.commonLabels }}
 {{- $args = append $args (printf "--label=%s=%s" $key $value) }}
 {{- end }}
-{{- range $key, $value := merge $annotations (include "flotilla.kept" . | fromJson) .Values.commonAnnotations }}
+{{- range $key, $value := merge (include "flotilla.kept" . | fromJson) .Values.commonAnnotations }}
 {{- $args = append $args (printf "--annotation=%s=%s" $key $value) }}
 {{- end }}
 {{- $pod := include "flotilla.jobPod" (list . (dict "task" "secret" "account" $name "hasToken" true "container" (dict "args" $args))) }}

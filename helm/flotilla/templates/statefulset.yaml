@@ -149,7 +149,7 @@ spec:
           # stopping. The job of a restore has to reach a cluster that waits for it.
           readinessProbe:
             httpGet:
-              path: /readyz{{ if not (include "flotilla.imageIsBefore07" $) }}?exclude=open{{ end }}
+              path: /readyz?exclude=open
               port: admin
             periodSeconds: {{ .readiness.periodSeconds }}
             failureThreshold: {{ .readiness.failureThreshold }}

@@ -107,7 +107,7 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: flotilla-config-3aac6757
+  name: flotilla-config-784b42e2
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -276,7 +276,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.8.0
   annotations:
-    checksum/pods: 4b01f998d3e0bf9a6b5fd9071cc2b5241511d21a3707c678ea0fb8883fcb54d5
+    checksum/pods: dc1c906c1820335fc711219911327290c050a50d76bf3b508c7a2014ef0c016c
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -425,7 +425,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: flotilla-config-3aac6757
+            name: flotilla-config-784b42e2
         - name: cluster-tls
           secret:
             secretName: flotilla-cluster-tls
@@ -643,7 +643,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: flotilla
     app.kubernetes.io/name: flotilla-test
-  name: flotilla-test-f4d5fd2e
+  name: flotilla-test-20bfb8d6
   namespace: mqtt
 spec:
   automountServiceAccountToken: false
@@ -685,7 +685,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-secret-6705fded
+  name: flotilla-secret-5371980b
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -734,14 +734,11 @@ spec:
           - --name=flotilla-cluster-tls
           - --domain=flotilla-headless.mqtt.svc.cluster.local
           - --days=3650
-          - --label=app.kubernetes.io/managed-by=Helm
           - --label=flotilla/created-by=hook
           - --annotation=argocd.argoproj.io/compare-options=IgnoreExtraneous
           - --annotation=argocd.argoproj.io/sync-options=Prune=false,Delete=false
           - --annotation=helm.sh/resource-policy=keep
           - --annotation=kustomize.toolkit.fluxcd.io/prune=disabled
-          - --annotation=meta.helm.sh/release-name=flotilla
-          - --annotation=meta.helm.sh/release-namespace=mqtt
           resources:
             limits:
               memory: 256Mi
@@ -760,7 +757,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-upgrade-a0cbd259
+  name: flotilla-upgrade-d9bf8cf6
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla

@@ -68,13 +68,10 @@ fn every_pod_follows_the_rules_of_the_namespace() -> Result<()> {
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
-fn an_older_image_gets_only_commands_that_it_has() -> Result<()> {
-    let new = with("backup.restore=latest,backup.restoreId=2")?;
-    ensure!(new.contains("- --once=latest/2\n") && new.contains("create-secret"));
+fn the_restore_job_gets_the_flags_of_its_values() -> Result<()> {
+    let rendered = with("backup.restore=latest,backup.restoreId=2")?;
+    ensure!(rendered.contains("- --once=latest/2\n") && !rendered.contains("--all-timers"));
     ensure!(with("backup.restore=latest,backup.restoreAllTimers=true")?.contains("- --all-timers\n"));
-    let old = with("backup.restore=latest,backup.restoreAllTimers=true,image.tag=0.3.0")?;
-    ensure!(!new.contains("--all-timers") && !old.contains("--all-timers"));
-    ensure!(!old.contains("--once") && !old.contains("create-secret"));
     Ok(())
 }
 

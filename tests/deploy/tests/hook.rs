@@ -21,9 +21,7 @@ fn the_hook_runs_before_upgrades_and_rollbacks_and_may_reach_the_nodes() -> Resu
     ensure!(!job.contains("--pending=/etc/flotilla/admin-tokens"), "{job}");
     ensure!(object(&rendered, "NetworkPolicy", "flotilla")?.contains("name: flotilla-upgrade"));
     ensure!(object(&rendered, "NetworkPolicy", "flotilla-upgrade")?.contains("port: 7883"));
-    for values in ["upgradeHook.enabled=false", "image.tag=0.2.0"] {
-        ensure!(!with(values)?.contains("pre-upgrade,pre-rollback"), "{values}");
-    }
+    ensure!(!with("upgradeHook.enabled=false")?.contains("pre-upgrade,pre-rollback"));
     Ok(())
 }
 

@@ -1,9 +1,14 @@
 //! Certificates between nodes are created once, and upgrades keep them.
 
 use anyhow::{Context, Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::support::{KubernetesApi, object, render, run, tool};
+use crate::support::{KubernetesApi, object, run, tool};
+
+/// An empty list, from which the chart learns that Helm itself applies it.
+fn no_config_maps() -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMapList", "items": []})
+}
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
@@ -30,9 +35,9 @@ fn an_upgrade_keeps_the_certificates_of_the_first_install() -> Result<()> {
 
 #[test]
 #[cfg_attr(any(missing = "helm", missing = "openssl"), ignore = "needs helm and openssl")]
-fn an_image_without_the_hook_gets_an_authority_and_a_certificate_for_every_node() -> Result<()> {
+fn an_install_by_helm_gets_an_authority_and_a_certificate_for_every_node() -> Result<()> {
     let (helm, openssl) = (tool("helm"), tool("openssl"));
-    let rendered = render(&helm, &["--set", "image.tag=0.3.0"])?;
+    let rendered = KubernetesApi::start(vec![no_config_maps()])?.install(&helm, &[])?;
     let secret = object(&rendered, "Secret", "flotilla-cluster-tls")?;
     let files = tempfile::tempdir()?;
     for key in ["ca.crt", "tls.crt", "tls.key"] {
@@ -82,12 +87,12 @@ fn an_image_without_the_hook_gets_an_authority_and_a_certificate_for_every_node(
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
 fn the_secret_of_the_hook_never_enters_a_release() -> Result<()> {
-    let api = KubernetesApi::start(vec![json!({
+    let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "data": {"tls.key": "S0VQVC1LRVk="},
         "metadata": {"name": "flotilla-cluster-tls", "labels": {"flotilla/created-by": "hook"}},
-    })])?;
-    for image in ["image.tag=next", "image.tag=0.3.0"] {
-        let rendered = api.upgrade(&tool("helm"), &["--set", image])?;
+    });
+    for objects in [vec![secret.clone()], vec![secret, no_config_maps()]] {
+        let rendered = KubernetesApi::start(objects)?.upgrade(&tool("helm"), &[])?;
         ensure!(!rendered.contains("kind: Secret") && !rendered.contains("create-secret"));
     }
     Ok(())
