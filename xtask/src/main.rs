@@ -35,7 +35,7 @@ enum Task {
     Lint,
     /// Applies the automatic fixes of clippy and rustfmt.
     Fix,
-    /// Writes all generated files: code, references, lists and the chart.
+    /// Writes all generated files: code, lists, references, chart.
     Update,
     /// Runs the lints, and the tests that CI adds. Needs root.
     Ci,
@@ -57,18 +57,18 @@ enum Task {
     Fuzz(fuzz::Options),
     /// Runs the tests with hostile clients one by one.
     Hostile(loads::Hostile),
-    /// Checks the memory budget in rollouts, and while a new node copies.
+    /// Checks the memory budget in rollouts and for a new node.
     Budget(loads::Budget),
     /// Restarts a broker, and reconnects all clients at once.
     #[command(hide = true)]
     Storm(loads::RestartStorm),
-    /// Measures a bridge, HTTP, PostgreSQL, and Kafka in both directions.
+    /// Measures a bridge, HTTP, PostgreSQL and Kafka.
     Integrations(loads::Program),
     /// Imports and exports a million users, and replaces a node.
     Users(loads::Program),
     /// Restores a million sessions into three nodes, and backs them up.
     Restore(loads::Program),
-    /// Builds the last commit as an archive, a Debian package and an image.
+    /// Builds the last commit as an archive, a package and an image.
     Release(release::Options),
     /// Builds the working tree as a profile-guided binary.
     Pgo(release::PgoOptions),

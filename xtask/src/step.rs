@@ -81,6 +81,14 @@ pub(crate) fn output_of(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
 
+/// Cargo's description of the workspace's own packages.
+pub(crate) fn metadata() -> Result<serde_json::Value> {
+    let arguments = ["metadata", "--no-deps", "--format-version=1"];
+    Ok(serde_json::from_str(&output_of(
+        cargo().args(arguments).current_dir(root()),
+    )?)?)
+}
+
 /// The compiler's name for this machine.
 pub(crate) fn host() -> Result<String> {
     let text = output("rustc", &["-vV"])?;

@@ -101,6 +101,7 @@ pub const TOOLS: &[Tool] = &[
     tool("readme-generator", "node_modules/.bin/readme-generator", Source::Npm("@bitnami/readme-generator-for-helm@2")),
     tool("tsc", "node_modules/.bin/tsc", Source::Npm("typescript@7.1")),
     tool("actionlint", "bin/actionlint", Source::Conda("actionlint")),
+    tool("cargo-nextest", "bin/cargo-nextest", Source::Conda("cargo-nextest>=0.9.132")),
     tool("go", "bin/go", Source::Conda("go-nocgo")),
     tool("helm", "bin/helm", Source::Conda("kubernetes-helm>=4,<5")),
     tool("kubernetes", "bin/kubelet", Source::Conda("kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns")),

@@ -1,192 +1,222 @@
-//! One process of a run: some tests of an executable, or a lint.
+//! The processes of a run, and its summary. A job is nextest with some tests, the tests that share
+//! a broker, or a lint.
 
-use std::fs::File;
-use std::io::{Read, Seek};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use test_tools::cargo::PROGRAM_IS_BUILT;
 
+use super::nextest::{Build, Test};
 use super::plan::Load;
-use super::tests::Executable;
 use crate::step;
 
-/// Time after which a job is killed, and fails.
-const TIME_MAX: Duration = Duration::from_secs(15 * 60);
-/// The same for a job that only gets the processor time that the others leave.
-const BACKGROUND_TIME_MAX: Duration = Duration::from_secs(45 * 60);
+/// The openings of the lines of a failed job that the summary repeats.
+const FAILURES: [&str; 7] = [
+    "FAIL ",
+    "TIMEOUT ",
+    "SIG",
+    "---- ",
+    "Error: ",
+    "error",
+    "timeout: ",
+];
 
 /// A process that has not started yet.
 pub(crate) struct Job {
-    /// The row in the summary: a package, or the name of a lint.
-    pub(crate) suite: String,
-    /// The tests that it has to report. A lint has none.
-    pub(crate) tests: Vec<String>,
+    pub(crate) name: String,
+    /// The number of tests that must pass. A lint has none.
+    pub(crate) tests: usize,
     pub(crate) load: Load,
     pub(crate) command: Command,
 }
 
+/// The results of a job.
+struct Ended {
+    name: String,
+    passed: usize,
+    failed: usize,
+    seconds: u64,
+    lines: Vec<String>,
+}
+
 impl Job {
-    /// A job that runs these tests in one process.
-    pub(crate) fn of_tests(executable: &Executable, tests: Vec<String>, load: Load) -> Self {
-        let mut command = load.command(&executable.path);
-        // A single thread would let a test's own output split the line with its result.
-        let threads = 2 * step::cores();
-        command.args(["--color=never", &format!("--test-threads={threads}"), "--exact"]);
-        let folder = step::root().join(&executable.package);
-        command.args(&tests).env("CARGO_MANIFEST_DIR", &folder);
-        command.env(PROGRAM_IS_BUILT, "1").current_dir(folder);
-        Self {
-            suite: executable.package.clone(),
-            tests,
+    /// A job for these tests. Those that share a broker need one process, so they run without nextest.
+    pub(crate) fn of_tests(build: &Build, tests: &[Test], load: Load, title: &str) -> Result<Self> {
+        let mut command;
+        if load == Load::SharedBroker {
+            command = Command::new("timeout");
+            command
+                .args(["--foreground", "--verbose", "15m"])
+                .arg(&tests[0].executable);
+            command.args(["--include-ignored", "--exact"]);
+            command.args(tests.iter().map(|test| &test.name));
+            command.env(PROGRAM_IS_BUILT, "1").current_dir(&tests[0].folder);
+        } else {
+            let profile = if load == Load::Background {
+                "background"
+            } else {
+                "default"
+            };
+            command = build.run_command(tests, load, profile)?;
+        }
+        command.args([
+            "--color=never",
+            &format!("--test-threads={}", load.tests_at_once()),
+        ]);
+        Ok(Self {
+            name: format!("{} {title}", load.description()).trim_end().to_owned(),
+            tests: tests.len(),
             load,
             command,
-        }
+        })
     }
 
-    /// Starts the process. Its output goes to a temporary file.
-    pub(crate) fn start(mut self) -> Result<RunningJob> {
-        let output = tempfile::tempfile()?;
-        self.command.stdin(Stdio::null());
+    /// Runs the process, and shows its output. A test without a result has failed.
+    fn run(mut self) -> Result<Ended> {
+        let started = Instant::now();
+        let (output, writer) = std::io::pipe()?;
         self.command
-            .stdout(output.try_clone()?)
-            .stderr(output.try_clone()?);
+            .stdin(Stdio::null())
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
         let child = self.command.spawn();
-        Ok(RunningJob {
-            child: child.with_context(|| format!("{} did not start", self.suite))?,
-            job: self,
-            output,
-            started: Instant::now(),
+        let mut child = child.with_context(|| format!("{} did not start", self.name))?;
+        // The command holds the pipe open.
+        drop(self.command);
+        let mut lines = Vec::new();
+        for line in BufReader::new(output).split(b'\n') {
+            let line = String::from_utf8_lossy(&line?).into_owned();
+            println!("{line}");
+            lines.push(line);
+        }
+        let has_failed = !child.wait()?.success();
+        let passed = match self.tests {
+            0 => usize::from(!has_failed),
+            _ => lines
+                .iter()
+                .rev()
+                .find_map(|line| passed_tests(line))
+                .unwrap_or(0),
+        };
+        Ok(Ended {
+            name: self.name,
+            passed,
+            failed: self.tests.saturating_sub(passed).max(usize::from(has_failed)),
+            seconds: started.elapsed().as_secs(),
+            lines,
         })
     }
 }
 
-/// A process that has started.
-pub(crate) struct RunningJob {
-    pub(crate) job: Job,
-    child: Child,
-    output: File,
-    started: Instant,
-}
-
-/// A process that has ended.
-pub(crate) struct EndedJob {
-    pub(crate) suite: String,
-    /// The verdict for each test, by its full name. A lint has one for its own name.
-    pub(crate) verdicts: Vec<(String, Verdict)>,
-    pub(crate) output: String,
-    pub(crate) took: Duration,
-}
-
-/// The result of a test or a lint.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    Passed,
-    Failed,
-    /// It did not run, for this reason.
-    Skipped(String),
-}
-
-impl RunningJob {
-    /// The result, if the process has ended. A process beyond its time limit is killed.
-    pub(crate) fn poll(&mut self) -> Result<Option<EndedJob>> {
-        let took = self.started.elapsed();
-        let limit = match self.job.load {
-            Load::Background => BACKGROUND_TIME_MAX,
-            _ => TIME_MAX,
+/// Runs all jobs, whether or not some fail. Clusters, light tests and jobs in the background each
+/// have a queue, so that tests that compute use the time in which others wait.
+pub(crate) fn run_all(jobs: Vec<Job>, skipped: &[String]) -> Result<()> {
+    let mut queues = BTreeMap::<Load, Vec<Job>>::new();
+    for job in jobs {
+        let queue = match job.load {
+            Load::SharedBroker => Load::Cluster,
+            load => load,
         };
-        let Some(status) = self.child.try_wait()? else {
-            if took > limit {
-                self.child.kill()?;
-            }
-            return Ok(None);
-        };
-        let mut bytes = Vec::new();
-        self.output.rewind()?;
-        self.output.read_to_end(&mut bytes)?;
-        let mut output = String::from_utf8_lossy(&bytes).into_owned();
-        if took > limit {
-            output += &format!("\nkilled after its time limit of {limit:?}\n");
-        }
-        Ok(Some(EndedJob {
-            suite: self.job.suite.clone(),
-            verdicts: verdicts(&self.job.suite, &self.job.tests, &output, status.success()),
-            output,
-            took,
-        }))
+        queues.entry(queue).or_default().push(job);
     }
+    let ended: Result<Vec<Ended>> = std::thread::scope(|scope| {
+        let start = |queue: Vec<Job>| scope.spawn(|| Vec::from_iter(queue.into_iter().map(Job::run)));
+        let threads: Vec<_> = queues.into_values().map(start).collect();
+        let joined = threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a job does not panic"));
+        joined.flatten().collect()
+    });
+    summarize(&ended?, skipped)
 }
 
-/// Reads the results from the output. A process that fails without a failed test is a failure of
-/// its own.
-fn verdicts(suite: &str, tests: &[String], output: &str, has_succeeded: bool) -> Vec<(String, Verdict)> {
-    let of_test = |test: &String| (format!("{suite}::{test}"), verdict(test, output));
-    let mut verdicts: Vec<_> = tests.iter().map(of_test).collect();
-    let has_failed_test = verdicts.iter().any(|(_, verdict)| *verdict == Verdict::Failed);
-    if !has_succeeded && !has_failed_test {
-        verdicts.push((suite.to_owned(), Verdict::Failed));
-    } else if tests.is_empty() {
-        verdicts.push((suite.to_owned(), Verdict::Passed));
-    }
-    verdicts
-}
-
-/// A test without a result has failed. The last result counts, because a test may start its own
-/// executable again.
-fn verdict(test: &str, output: &str) -> Verdict {
-    let openings = [
-        format!("test {test} ... "),
-        format!("test {test} - should panic ... "),
-    ];
-    let rest = openings
+/// Repeats the failures, since a log is often cut to its end, and writes the time of each test.
+fn summarize(jobs: &[Ended], skipped: &[String]) -> Result<()> {
+    let times = jobs
         .iter()
-        .find_map(|opening| Some(output.rsplit_once(opening)?.1));
-    let result = rest.and_then(|rest| rest.lines().next()).unwrap_or_default();
-    if let Some(reason) = result.strip_prefix("ignored") {
-        return Verdict::Skipped(reason.trim_start_matches(", ").to_owned());
+        .flat_map(|job| &job.lines)
+        .filter_map(|line| test_time(line));
+    std::fs::write(
+        step::target_dir().join("test-times.tsv"),
+        String::from_iter(times),
+    )?;
+    println!();
+    for job in jobs {
+        let verdict = if job.failed == 0 { "passed" } else { "FAILED" };
+        println!("{verdict} {:>5} s  {}", job.seconds, job.name);
+        for [before, line] in job.lines.array_windows().filter(|_| job.failed > 0) {
+            let is_failure = FAILURES
+                .iter()
+                .any(|opening| line.trim_start().starts_with(opening));
+            if is_failure || line.contains("panicked at") || before.contains("panicked at") {
+                println!("    {:.400}", line.trim_start());
+            }
+        }
     }
-    if result.starts_with("ok") {
-        return Verdict::Passed;
+    for line in skipped {
+        println!("skipped {line}");
     }
-    Verdict::Failed
+    let passed: usize = jobs.iter().map(|job| job.passed).sum();
+    let failed: usize = jobs.iter().map(|job| job.failed).sum();
+    println!("\n{passed} passed, {failed} failed, {} skipped", skipped.len());
+    ensure!(
+        failed == 0,
+        "{failed} failed; `cargo xtask test NAME` repeats a test"
+    );
+    Ok(())
+}
+
+/// The number in the closing line of nextest or of a test executable.
+fn passed_tests(line: &str) -> Option<usize> {
+    line.split_once(" passed")?.0.rsplit(' ').next()?.parse().ok()
+}
+
+/// The seconds and the name in a line of nextest: `PASS [   0.012s] (1/3) EXECUTABLE TEST`.
+fn test_time(line: &str) -> Option<String> {
+    let (seconds, rest) = line.split_once(" [")?.1.split_once("s] (")?;
+    let seconds: f64 = seconds.trim_start().parse().ok()?;
+    Some(format!("{seconds:.2}\t{}\n", rest.split_once(") ")?.1))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(tests: &[&str], output: &str, has_succeeded: bool) -> Vec<Verdict> {
-        let tests: Vec<String> = tests.iter().map(ToString::to_string).collect();
-        let verdicts = verdicts("suite", &tests, output, has_succeeded);
-        verdicts.into_iter().map(|(_, verdict)| verdict).collect()
-    }
-
     #[test]
-    fn each_test_gets_its_own_result() {
-        let output = "test a ... ok\ntest a::b ... FAILED\ntest c ... ignored, needs helm\n\
-                      test d - should panic ... ok\n";
-        let skipped = Verdict::Skipped("needs helm".to_owned());
-        assert_eq!(
-            read(&["a", "a::b", "c", "d"], output, false),
-            [Verdict::Passed, Verdict::Failed, skipped, Verdict::Passed]
-        );
-    }
-
-    #[test]
-    fn a_test_without_a_result_has_failed() {
-        assert_eq!(read(&["a"], "running 0 tests\n", true), [Verdict::Failed]);
-    }
-
-    #[test]
-    fn a_process_that_fails_after_its_tests_is_a_failure() {
-        let verdicts = read(&["a"], "test a ... ok\n", false);
-        assert_eq!(verdicts, [Verdict::Passed, Verdict::Failed]);
-    }
-
-    #[test]
-    fn a_lint_is_judged_by_its_exit_code() {
-        assert_eq!(read(&[], "", true), [Verdict::Passed]);
-        assert_eq!(read(&[], "", false), [Verdict::Failed]);
+    fn a_job_passes_only_if_it_succeeds_and_reports_every_test() -> Result<()> {
+        for (tests, output, code, expected) in [
+            (
+                2,
+                "Summary [ 1.0s] 2 tests run: 2 passed (1 slow), 7 skipped",
+                0,
+                (2, 0),
+            ),
+            (
+                3,
+                "    0 passed\nSummary [ 1.0s] 3 tests run: 1 passed, 2 failed",
+                100,
+                (1, 2),
+            ),
+            (2, "test result: ok. 1 passed; 0 failed", 0, (1, 1)),
+            (2, "running 0 tests", 0, (0, 2)),
+            (2, "test result: ok. 2 passed; 0 failed", 1, (2, 1)),
+            (0, "a lint", 0, (1, 0)),
+            (0, "a lint", 1, (0, 1)),
+        ] {
+            let mut command = Command::new("sh");
+            command.args(["-c", &format!("echo \"$0\"; exit {code}"), output]);
+            let job = Job {
+                name: String::new(),
+                tests,
+                load: Load::Light,
+                command,
+            };
+            let ended = job.run()?;
+            assert_eq!((ended.passed, ended.failed), expected, "{output}");
+        }
+        Ok(())
     }
 }

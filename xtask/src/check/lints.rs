@@ -2,11 +2,10 @@
 //! scripts.
 
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::Result;
 
-use super::job::{EndedJob, Job, Verdict};
+use super::job::Job;
 use super::plan::{KAFKA, Load};
 use crate::step::{self, cargo};
 use crate::tools;
@@ -25,8 +24,8 @@ const TOOL_LINTS: [(&str, &str); 3] = [
     ("tsc", "--project crates/operator/admin"),
 ];
 
-/// One job for each lint that can run, and the results of those that lack a tool.
-pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<EndedJob>)> {
+/// One job for each lint that can run, and a line for each that lacks a tool.
+pub(crate) fn jobs() -> Result<(Vec<Job>, Vec<String>)> {
     let mut skipped = Vec::new();
     let mut clippy = cargo_job("clippy", "clippy --workspace --all-targets --locked");
     if tools::find("libssl").and(tools::find("pkg-config")).is_some() {
@@ -61,14 +60,8 @@ fn add_fuzz_targets(clippy: &mut Command) -> &mut Command {
     clippy.args(["--features", "fuzz/libfuzzer", "--", "--cfg=fuzzing"])
 }
 
-fn lacking(lint: &str, tools: &str) -> EndedJob {
-    let reason = format!("needs `cargo xtask tools {tools}`");
-    EndedJob {
-        suite: lint.to_owned(),
-        verdicts: vec![(lint.to_owned(), Verdict::Skipped(reason))],
-        output: String::new(),
-        took: Duration::ZERO,
-    }
+fn lacking(lint: &str, tools: &str) -> String {
+    format!("{lint}: needs `cargo xtask tools {tools}`")
 }
 
 /// `cargo xtask fix`. Clippy runs first, because its fixes need formatting.
@@ -83,12 +76,13 @@ fn cargo_job(name: &str, arguments: &str) -> Job {
 }
 
 fn job(name: &str, program: impl AsRef<std::ffi::OsStr>, arguments: &str) -> Job {
-    let mut command = Load::Background.command(program);
+    let mut command = Load::Background.command("timeout");
+    command.args(["--foreground", "--verbose", "45m"]).arg(program);
     test_tools::cargo::hide_own_package(&mut command);
     command.args(arguments.split(' '));
     Job {
-        suite: name.to_owned(),
-        tests: Vec::new(),
+        name: name.to_owned(),
+        tests: 0,
         load: Load::Background,
         command,
     }

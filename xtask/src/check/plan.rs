@@ -5,6 +5,8 @@
 use std::ffi::OsStr;
 use std::process::Command;
 
+use crate::step;
+
 /// A part of the checks. A test belongs to the last part with a pattern for it, so that a new test
 /// always runs somewhere.
 pub(crate) struct Part {
@@ -263,7 +265,8 @@ pub(crate) const KAFKA: &[&str] = &["integration-tests/kafka", "clients/kafka"];
 /// How a test uses the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Load {
-    /// All tests of the executable share a process and its broker. No cluster runs beside it.
+    /// All tests of the executable share a process and its broker. No cluster runs beside it. Only
+    /// one executable may have this load.
     SharedBroker,
     /// It runs several nodes. If too many run at once, they declare each other down.
     Cluster,
@@ -303,9 +306,22 @@ impl Load {
         found.map_or(Self::Light, |(_, load)| *load)
     }
 
-    /// The number of slots that it takes in its pool.
-    pub(crate) fn slots(self, all: usize) -> usize {
-        if self == Self::SharedBroker { all } else { 1 }
+    /// The number of its tests that run at the same time.
+    pub(crate) fn tests_at_once(self) -> usize {
+        match self {
+            Self::SharedBroker | Self::Light => 2 * step::cores(),
+            Self::Cluster | Self::Background => step::cores(),
+        }
+    }
+
+    /// The name of its tests in the output.
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Self::SharedBroker => "tests with a shared broker",
+            Self::Cluster => "tests with a cluster",
+            Self::Light => "light tests",
+            Self::Background => "simulations",
+        }
     }
 
     /// The command that runs a program with the priority of this load.
@@ -393,13 +409,11 @@ mod tests {
     /// Otherwise `ci` would leave out tests that `cargo test` does not run.
     #[test]
     fn the_first_part_has_the_default_members() -> anyhow::Result<()> {
-        let arguments = ["metadata", "--no-deps", "--format-version=1"];
-        let metadata = crate::step::output_of(crate::step::cargo().args(arguments))?;
-        let metadata: serde_json::Value = serde_json::from_str(&metadata)?;
+        let metadata = step::metadata()?;
         let defaults = metadata["workspace_default_members"].as_array().unwrap();
         for package in metadata["packages"].as_array().unwrap() {
             let manifest = std::path::Path::new(package["manifest_path"].as_str().unwrap());
-            let folder = manifest.parent().unwrap().strip_prefix(crate::step::root())?;
+            let folder = manifest.parent().unwrap().strip_prefix(step::root())?;
             let is_listed = is_default_member(folder.to_str().unwrap());
             assert_eq!(is_listed, defaults.contains(&package["id"]), "{folder:?}");
         }

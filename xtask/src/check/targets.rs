@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::sources;
-use crate::step::{self, cargo};
+use crate::step;
 
 /// A target of Cargo that has tests.
 #[derive(Clone)]
@@ -17,7 +17,6 @@ pub(crate) struct Target {
     /// `lib`, `bin` or `test`.
     pub(crate) kind: String,
     pub(crate) name: String,
-    pub(crate) root_file: PathBuf,
     /// The full names of its tests: `tests/access::tls::NAME`.
     pub(crate) tests: Vec<String>,
     /// Whether its tests run the `flotilla` program through the harness.
@@ -26,8 +25,7 @@ pub(crate) struct Target {
 
 /// The targets that have a wanted test.
 pub(crate) fn with_test(is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Target>> {
-    let arguments = ["metadata", "--no-deps", "--format-version=1"];
-    let metadata: Value = serde_json::from_str(&step::output_of(cargo().args(arguments))?)?;
+    let metadata = step::metadata()?;
     let mut targets = Vec::new();
     for package in items(&metadata["packages"]) {
         for target in items(&package["targets"]).filter(|target| target["test"] == true) {
@@ -55,7 +53,6 @@ impl Target {
             tests: tests.iter().map(|test| format!("{folder}::{test}")).collect(),
             runs_program: folder.starts_with("tests/") && uses("harness") && !uses("simulator"),
             folder,
-            root_file,
         })
     }
 
@@ -69,7 +66,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn text(value: &Value) -> Result<String> {
+pub(crate) fn text(value: &Value) -> Result<String> {
     Ok(value
         .as_str()
         .context("a text in the metadata of cargo")?

@@ -4,7 +4,7 @@
 
 use anyhow::Result;
 
-use super::{jobs, run, tests};
+use super::{Run, build};
 use crate::tools;
 
 /// The names of these tests. Each stage reads files that the earlier ones write.
@@ -30,11 +30,12 @@ const STAGES: [&[&str]; 3] = [
 pub(crate) fn update() -> Result<()> {
     tools::install(&["helm", "readme-generator"])?;
     for names in STAGES {
-        let mut jobs = jobs(&tests::build_named(names)?, |_| true);
-        for job in &mut jobs {
+        let build = build::named(names, &[])?;
+        let mut run = Run::default();
+        for job in run.add(&build, &build.tests, None, false)? {
             job.command.env("FLOTILLA_UPDATE", "1");
         }
-        run(jobs, Vec::new(), true)?;
+        run.start(true)?;
     }
     Ok(())
 }
