@@ -10,7 +10,7 @@ use tokio::task::block_in_place;
 use crate::support::{Away, Examples, Webhook, old_program, pack, protocol_of, unpack};
 
 /// The folders with archives, and the protocol of the version that wrote each.
-const LAYOUTS: [(&str, u32); 7] = [
+const LAYOUTS: [(&str, u32); 8] = [
     ("layout-2", 1),
     ("layout-2-protocol-3", 3),
     ("layout-3", 4),
@@ -18,6 +18,7 @@ const LAYOUTS: [(&str, u32); 7] = [
     ("layout-4", 6),
     ("layout-4-protocol-7", 7),
     ("layout-4-protocol-8", 8),
+    ("layout-4-protocol-9", 9),
 ];
 /// Environment variable with the name of the layout to write.
 const LAYOUT: &str = "FLOTILLA_WRITE_LAYOUT";
