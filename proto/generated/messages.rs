@@ -21,17 +21,17 @@ pub struct ChangeAccess {
     /// Only `kind` and `value` count. Refused if one of them does not exist.
     #[prost(message, repeated, tag = "7")]
     pub lifted_bans: ::prost::alloc::vec::Vec<Ban>,
-    /// A ban is ignored if its target has one that ends later. Since protocol 4.
+    /// A ban is ignored if its target has one that ends later.
     #[prost(bool, tag = "8")]
     pub keeps_longer_bans: bool,
     /// Rules that `rules` replaces by other ones become an `EarlierRules`. Since protocol 4.
     #[prost(bool, tag = "9")]
     pub keeps_earlier_rules: bool,
-    /// Replaces the record of an earlier deletion of that tenant. Since protocol 9.
+    /// Replaces the record of an earlier deletion of that tenant.
     #[prost(message, optional, tag = "10")]
     pub deletion: ::core::option::Option<TenantDeletion>,
 }
-/// Key `d`, the tenant's name. Since protocol 9.
+/// Key `d`, the tenant's name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TenantDeletion {
     #[prost(string, tag = "1")]
@@ -103,7 +103,7 @@ pub struct RulesRecord {
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
-/// Key `h`, revision. Since protocol 4.
+/// Key `h`, revision.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EarlierRules {
     /// Absent: the cluster had no rules.
@@ -131,10 +131,10 @@ pub enum BanKind {
     Client = 0,
     User = 1,
     Address = 2,
-    /// All clients of a tenant. Since protocol 8.
+    /// All clients of a tenant.
     Tenant = 3,
     /// Tokens of a deleted tenant: `TENANT/DIGEST` for a static one, and `TENANT/jwt` for the JWTs
-    /// that were issued before the ban. Since protocol 9.
+    /// that were issued before the ban.
     Token = 4,
 }
 impl BanKind {
@@ -194,7 +194,7 @@ pub struct Publication {
     /// A will has the highest value, and gets its epoch when the shard applies the `Connect`.
     #[prost(uint32, tag = "10")]
     pub qos_switches: u32,
-    /// Set while the message waits to be published. Since protocol 5.
+    /// Set while the message waits to be published.
     #[prost(message, optional, boxed, tag = "11")]
     pub timer: ::core::option::Option<::prost::alloc::boxed::Box<Timer>>,
     /// The date at which a retained message was stored, in seconds. 0: not known. Since protocol 8.
@@ -205,7 +205,7 @@ pub struct Publication {
     pub has_default_expiry: bool,
 }
 /// The fencing token of an integration that publishes in this cluster. A destination that has seen a
-/// higher epoch of the same stream refuses the message. Since protocol 9.
+/// higher epoch of the same stream refuses the message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Fence {
     #[prost(uint64, tag = "1")]
@@ -249,7 +249,7 @@ pub struct Timer {
 }
 /// Sent with a message that may overtake earlier ones of its outbox by any distance. A destination
 /// remembers the numbers of such messages one by one, and these facts let it forget them again. The
-/// numbers are those of the outbox. Since protocol 7.
+/// numbers are those of the outbox.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutboxGaps {
     /// All messages below this number have left the outbox.
@@ -367,7 +367,7 @@ pub struct RoomOutlook {
     #[prost(message, repeated, tag = "4")]
     pub uses: ::prost::alloc::vec::Vec<RoomUse>,
     /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system`, or a
-    /// configuration key. Since protocol 9.
+    /// configuration key.
     #[prost(string, tag = "5")]
     pub limit: ::prost::alloc::string::String,
 }
@@ -473,22 +473,22 @@ pub struct Stream {
     /// The filters that a bridge's session at the remote broker has.
     #[prost(string, repeated, tag = "15")]
     pub remote_filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A declared group gives its stored QoS 0 messages to members with QoS 1. Since protocol 5.
+    /// A declared group gives its stored QoS 0 messages to members with QoS 1.
     #[prost(bool, tag = "16")]
     pub raises_qos_0: bool,
-    /// The times that its partitions were multiplied, the oldest first. Since protocol 7.
+    /// The times that its partitions were multiplied, the oldest first.
     #[prost(message, repeated, tag = "17")]
     pub growths: ::prost::alloc::vec::Vec<Growth>,
-    /// The most unacknowledged messages of each member. 0: no limit. Since protocol 8.
+    /// The most unacknowledged messages of each member. 0: no limit.
     #[prost(uint32, tag = "18")]
     pub in_flight_max: u32,
     /// The node that has last begun to run an integration that publishes here, and the stream's
-    /// version at that change. Since protocol 9.
+    /// version at that change.
     #[prost(uint64, tag = "19")]
     pub runner: u64,
     #[prost(uint64, tag = "20")]
     pub runner_epoch: u64,
-    /// The offsets from a backup that a consumer has to commit before it reads on. Since protocol 9.
+    /// The offsets from a backup that a consumer has to commit before it reads on.
     #[prost(message, repeated, tag = "21")]
     pub restored_offsets: ::prost::alloc::vec::Vec<ConsumerOffset>,
 }
@@ -551,13 +551,12 @@ pub mod change_integration {
         CopiedFilters(super::FilterList),
         #[prost(message, tag = "3")]
         RemoteFilters(super::FilterList),
-        /// Stored messages stay in their partitions. Since protocol 6.
+        /// Stored messages stay in their partitions.
         #[prost(bool, tag = "4")]
         IsKeyedByTopic(bool),
-        /// Also sets `runner_epoch`. Since protocol 9.
+        /// Also sets `runner_epoch`.
         #[prost(uint64, tag = "5")]
         Runner(u64),
-        /// Since protocol 9.
         #[prost(message, tag = "6")]
         RestoredOffsets(super::ConsumerOffsets),
     }
@@ -583,7 +582,7 @@ pub struct OpenGroup {
     /// The partitions are spread over the nodes. Since protocol 7.
     #[prost(bool, tag = "5")]
     pub spreads: bool,
-    /// Refused if the group's tenant has this many streams and groups. 0: no quota. Since protocol 9.
+    /// Refused if the group's tenant has this many streams and groups. 0: no quota.
     #[prost(uint32, tag = "6")]
     pub tenant_streams_max: u32,
 }
@@ -605,14 +604,14 @@ pub struct DeclareStream {
     /// 0: the default.
     #[prost(uint32, tag = "6")]
     pub deliveries_max: u32,
-    /// Absent: the group keeps its value, which is false at first. Since protocol 5.
+    /// Absent: the group keeps its value, which is false at first.
     #[prost(bool, optional, tag = "7")]
     pub raises_qos_0: ::core::option::Option<bool>,
     /// An existing stream may get more partitions, and new ones are spread over the nodes. Since
     /// protocol 7.
     #[prost(bool, tag = "8")]
     pub may_grow: bool,
-    /// Absent: the group keeps its value, which is 0 at first. Since protocol 8.
+    /// Absent: the group keeps its value, which is 0 at first.
     #[prost(uint32, optional, tag = "9")]
     pub in_flight_max: ::core::option::Option<u32>,
 }
@@ -650,7 +649,7 @@ pub struct StreamRecord {
     /// The publisher's user name. Only integrations store it.
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
-    /// Set if the message was requeued or restored. Since protocol 6.
+    /// Set if the message was requeued or restored.
     #[prost(message, optional, tag = "7")]
     pub arrival: ::core::option::Option<Arrival>,
     /// The date of `stored_at_ms`, which is a time of the cluster. 0: they are equal. Since
@@ -674,7 +673,7 @@ pub struct Arrival {
 pub struct StreamBlock {
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<StreamRecord>,
-    /// The failure of each record, if these are dead letters. Since protocol 6.
+    /// The failure of each record, if these are dead letters.
     #[prost(message, repeated, tag = "2")]
     pub failures: ::prost::alloc::vec::Vec<DeadLetter>,
 }
@@ -826,7 +825,7 @@ pub struct BuryBlock {
     pub offsets: ::prost::alloc::vec::Vec<u64>,
 }
 /// Adds the body's records as dead letters that were never in the backlog, unless the partition
-/// refuses messages. The answer is `Appended`, with their count. Since protocol 9.
+/// refuses messages. The answer is `Appended`, with their count.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAside {
     #[prost(uint32, tag = "1")]
@@ -838,7 +837,7 @@ pub struct SetAside {
 pub struct TakeDeadLetters {
     #[prost(message, repeated, tag = "1")]
     pub numbers: ::prost::alloc::vec::Vec<SequenceRange>,
-    /// The body has messages whose keys belong to newer partitions. Since protocol 7.
+    /// The body has messages whose keys belong to newer partitions.
     #[prost(bool, tag = "2")]
     pub has_moved_keys: bool,
 }
@@ -885,7 +884,7 @@ pub struct Trim {
     /// take. Since protocol 7.
     #[prost(bool, tag = "5")]
     pub keeps_room_for_backlog: bool,
-    /// New dead letters are dropped until this time. Since protocol 7.
+    /// New dead letters are dropped until this time.
     #[prost(uint64, tag = "6")]
     pub drops_dead_letters_until_ms: u64,
 }
@@ -945,7 +944,7 @@ pub struct StreamPosition {
     pub offsets: ::prost::alloc::vec::Vec<u64>,
 }
 /// A multiplication of a stream's partitions. The keys of a new partition `p` come from the earlier
-/// partition `p % partitions_before`. Since protocol 7.
+/// partition `p % partitions_before`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Growth {
     #[prost(uint32, tag = "1")]
@@ -1117,17 +1116,17 @@ pub mod meta_command {
         ChangeStream(super::ChangeStream),
         #[prost(message, tag = "15")]
         AddPattern(super::RoutePattern),
-        /// From protocol 5 on. The routes of the pattern's filters are also kept in the meta group.
+        /// The routes of the pattern's filters are also kept in the meta group.
         #[prost(message, tag = "16")]
         RetirePattern(super::RoutePattern),
-        /// From protocol 5 on. Removes a retiring pattern.
+        /// Removes a retiring pattern.
         #[prost(message, tag = "17")]
         RemovePattern(super::RoutePattern),
-        /// From protocol 5 on. Removes routes that have moved to their holders, unless their pattern has
-        /// begun to retire since.
+        /// Removes routes that have moved to their holders, unless their pattern has begun to retire
+        /// since.
         #[prost(message, tag = "18")]
         RemoveMovedRoutes(super::ChangeRoutes),
-        /// Records a change of the wall clock. Since protocol 7.
+        /// Records a change of the wall clock.
         #[prost(message, tag = "19")]
         BeginEra(super::Era),
         #[prost(message, tag = "20")]
@@ -1152,12 +1151,12 @@ pub struct Found {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub shards: u32,
-    /// As in `Continuity`. Only nodes with protocol 9 found such a cluster.
+    /// As in `Continuity`.
     #[prost(bool, tag = "3")]
     pub awaits_restore: bool,
 }
 /// Records the backup whose sessions a waiting cluster gets. Refused if it has begun with another
-/// one. The fields are those of `Continuity`. Since protocol 9.
+/// one. The fields are those of `Continuity`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteOriginal {
     #[prost(string, tag = "1")]
@@ -1167,14 +1166,14 @@ pub struct NoteOriginal {
     #[prost(message, optional, tag = "3")]
     pub last_backup: ::core::option::Option<LastBackup>,
 }
-/// Ends the wait for a restore. Since protocol 9.
+/// Ends the wait for a restore.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenCluster {
     /// As in `Continuity`. Present: the cluster replaces the original. Absent: it is a copy.
     #[prost(uint32, optional, tag = "1")]
     pub will_wait_s: ::core::option::Option<u32>,
 }
-/// The state that connects a cluster with its earlier and later lives. Since protocol 9.
+/// The state that connects a cluster with its earlier and later lives.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Continuity {
     /// The cluster's id before its first recovery. The ids of messages follow from it. Empty: its id.
@@ -1197,7 +1196,7 @@ pub struct Continuity {
     #[prost(fixed64, tag = "6")]
     pub restored_backup: u64,
 }
-/// The last complete backup. Since protocol 9.
+/// The last complete backup.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastBackup {
     /// Its start, in the cluster's time.
@@ -1239,7 +1238,7 @@ pub struct Member {
     #[prost(message, optional, tag = "8")]
     pub settings: ::core::option::Option<NodeSettings>,
 }
-/// Records a member's values of the settings that must agree between nodes. Since protocol 4.
+/// Records a member's values of the settings that must agree between nodes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeclareSettings {
     #[prost(uint64, tag = "1")]
@@ -1298,7 +1297,7 @@ pub struct TenantSettings {
     pub without: ::prost::alloc::string::String,
 }
 /// Records the committed voters of a shard, for nodes without a replica. Proposed by the shard's
-/// leader; ignored unless it is newer than the last record. Since protocol 4.
+/// leader; ignored unless it is newer than the last record.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordVoters {
     #[prost(uint32, tag = "1")]
@@ -1349,7 +1348,6 @@ pub struct Place {
     pub nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// A form that many topic filters have. Their routes are keyed: they are not in the meta group.
-/// Since protocol 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RoutePattern {
     /// A topic filter with `+` in place of each key.
@@ -1540,9 +1538,13 @@ pub struct ShardEntry {
     /// Identifies the batch. A batch proposed again after an unknown outcome keeps its origin.
     #[prost(message, optional, tag = "3")]
     pub origin: ::core::option::Option<Origin>,
-    /// Added by the leader until the shard has applied it. Since protocol 7.
+    /// Added by the leader until the shard has applied it.
     #[prost(message, optional, tag = "4")]
     pub downtime: ::core::option::Option<Downtime>,
+    /// The cluster's protocol, added by the leader. It selects the rules by which the commands are
+    /// applied. Absent in entries from before protocol 10.
+    #[prost(uint32, tag = "5")]
+    pub protocol: u32,
 }
 /// Identifies an entry among those that a node proposed for a shard, so that a repeated proposal is
 /// applied once.
@@ -1642,12 +1644,12 @@ pub mod shard_command {
         ReleaseHeld(super::ReleaseHeld),
     }
 }
-/// Removes messages from queues, unless they may have been sent. Since protocol 8.
+/// Removes messages from queues, unless they may have been sent.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CancelDeliveries {
     #[prost(message, repeated, tag = "1")]
     pub queues: ::prost::alloc::vec::Vec<QueuedCopies>,
-    /// Keeps later repeats of a command out of the queues. Since protocol 9.
+    /// Keeps later repeats of a command out of the queues.
     #[prost(message, optional, tag = "2")]
     pub bar: ::core::option::Option<Bar>,
 }
@@ -1678,7 +1680,7 @@ pub struct Cancellations {
     #[prost(enumeration = "Cancellation", repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<i32>,
 }
-/// Stores a message until its timer is due, in place of one with the same id. Since protocol 5.
+/// Stores a message until its timer is due, in place of one with the same id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetTimer {
     #[prost(message, optional, tag = "1")]
@@ -1694,14 +1696,14 @@ pub struct SetTimer {
     #[prost(message, optional, boxed, tag = "5")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
 }
-/// The answer has one `existed` for each id. Since protocol 5.
+/// The answer has one `existed` for each id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelTimers {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Forgets the messages of another shard's outbox after this `source_number`. That shard has lost
-/// them in a recovery, and uses their numbers again. Since protocol 4.
+/// them in a recovery, and uses their numbers again.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RewindSource {
     #[prost(uint32, tag = "1")]
@@ -1751,7 +1753,7 @@ pub struct Will {
     #[prost(message, optional, boxed, tag = "4")]
     pub author: ::core::option::Option<::prost::alloc::boxed::Box<Author>>,
     /// The will waits at least this long, even if its session ends. It is dropped if the same user
-    /// connects meanwhile. Since protocol 9.
+    /// connects meanwhile.
     #[prost(uint32, tag = "5")]
     pub grace_s: u32,
 }
@@ -1845,17 +1847,17 @@ pub struct Connect {
     #[prost(uint32, tag = "14")]
     pub window: u32,
     /// Rejected as OTHER_USER, without a change, if a live session belongs to another user. The
-    /// session of an anonymous client belongs to nobody. Since protocol 4.
+    /// session of an anonymous client belongs to nobody.
     #[prost(bool, tag = "15")]
     pub is_bound_to_user: bool,
     /// A session that is taken over gets a `LastDisconnect`. Since protocol 4.
     #[prost(bool, tag = "16")]
     pub records_takeover: bool,
-    /// The start and the end of this connection are published as events. Since protocol 4.
+    /// The start and the end of this connection are published as events.
     #[prost(message, optional, boxed, tag = "17")]
     pub presence: ::core::option::Option<::prost::alloc::boxed::Box<Presence>>,
     /// A session with this epoch counts as the user's own: the proposer has found that `user` renews
-    /// the token in its user name. 0: none. Since protocol 6.
+    /// the token in its user name. 0: none.
     #[prost(uint64, tag = "18")]
     pub renewed_epoch: u64,
     /// `session_expiry_s` is the server's present limit. Since protocol 7.
@@ -1920,7 +1922,7 @@ pub struct Disconnect {
     /// messages of the session, except QoS 2 messages that may have been sent.
     #[prost(string, repeated, tag = "6")]
     pub hand_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If known, the session gets a `LastDisconnect`. Since protocol 4.
+    /// If known, the session gets a `LastDisconnect`.
     #[prost(enumeration = "DisconnectReason", tag = "7")]
     pub reason: i32,
     #[prost(uint32, optional, tag = "8")]
@@ -1928,7 +1930,7 @@ pub struct Disconnect {
     /// As in `PresenceEvent`.
     #[prost(bool, tag = "9")]
     pub is_discarded: bool,
-    /// Replaces `Will.grace_s`. Since protocol 9.
+    /// Replaces `Will.grace_s`.
     #[prost(uint32, optional, tag = "10")]
     pub will_grace_s: ::core::option::Option<u32>,
 }
@@ -1943,7 +1945,7 @@ pub struct LastDisconnect {
     #[prost(uint32, optional, tag = "3")]
     pub reason_code: ::core::option::Option<u32>,
 }
-/// Deletes a session's will, also one that waits for its delay. Since protocol 4.
+/// Deletes a session's will, also one that waits for its delay.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiscardWill {
     #[prost(string, tag = "1")]
@@ -1967,7 +1969,7 @@ pub struct Subscription {
     pub subscription_id: u32,
 }
 /// With the highest epoch, `Subscribe` and `Unsubscribe` are an operator's commands for a session
-/// without a connection. That needs protocol 5.
+/// without a connection.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Subscribe {
     #[prost(string, tag = "1")]
@@ -1986,7 +1988,7 @@ pub struct Unsubscribe {
     #[prost(string, repeated, tag = "3")]
     pub filters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Shared subscriptions among `filters` that have other members. These members take over the
-    /// session's unsent messages. Without `filters`, the subscriptions stay (since protocol 4).
+    /// session's unsent messages. Without `filters`, the subscriptions stay.
     #[prost(string, repeated, tag = "4")]
     pub hand_over: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Deliveries from this number on were not sent by this connection, and are not sent before the
@@ -2019,15 +2021,12 @@ pub struct Append {
     #[prost(bool, tag = "6")]
     pub retained: bool,
     /// The source repeats no message below this `source_number`. Those from here on may arrive in any
-    /// order, and are remembered one by one. Since protocol 4 with `share_filter`, and since protocol 6
-    /// without it.
+    /// order, and are remembered one by one.
     #[prost(uint64, optional, tag = "7")]
     pub source_floor: ::core::option::Option<u64>,
     /// The member has borrowed the message within its window, so its queue's limits do not apply.
-    /// Since protocol 4.
     #[prost(bool, tag = "8")]
     pub is_borrowed: bool,
-    /// Since protocol 5.
     #[prost(enumeration = "Tracking", tag = "9")]
     pub tracking: i32,
     /// A connected session may exceed its limit of messages by its window, and receipts are ordered by
@@ -2037,30 +2036,29 @@ pub struct Append {
     /// The `waiting` receipts of the receivers also depend on time. Since protocol 6.
     #[prost(bool, tag = "11")]
     pub times_waiting: bool,
-    /// A tracked message without a receiver here is reported as dropped. Since protocol 6. If all
-    /// receivers are above their `fair_share`, the message is refused, and leaves no trace.
+    /// A tracked message without a receiver here is reported as dropped. If all receivers are above
+    /// their `fair_share`, the message is refused, and leaves no trace.
     #[prost(bool, tag = "12")]
     pub is_only_destination: bool,
-    /// A session gets one delivery for each subscription identifier. Only the last is tracked. Since
-    /// protocol 7.
+    /// A session gets one delivery for each subscription identifier. Only the last is tracked.
     #[prost(bool, tag = "13")]
     pub copy_per_identifier: bool,
     #[prost(message, optional, boxed, tag = "14")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
-    /// Absent sessions above their share do not get the message. Since protocol 8.
+    /// Absent sessions above their share do not get the message.
     #[prost(message, optional, boxed, tag = "15")]
     pub fair_share: ::core::option::Option<::prost::alloc::boxed::Box<FairShare>>,
     /// The publisher keeps the message if no queue takes it. At its only destination, such a refusal
-    /// is no drop, and has no receipt. Since protocol 9.
+    /// is no drop, and has no receipt.
     #[prost(bool, tag = "16")]
     pub is_kept: bool,
-    /// The hash of the id of a command that may be repeated. Since protocol 9.
+    /// The hash of the id of a command that may be repeated.
     #[prost(fixed64, optional, tag = "17")]
     pub repeatable_command: ::core::option::Option<u64>,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
-/// Changes nothing but that time if the digest is known. Since protocol 4.
+/// Changes nothing but that time if the digest is known.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepBody {
     /// A SHA-256 hash that identifies the publication.
@@ -2070,8 +2068,7 @@ pub struct KeepBody {
     pub publication: ::core::option::Option<Publication>,
 }
 /// Appends retained messages to a session's queue for one of its subscriptions, all or none.
-/// Rejected as NO_BODY if a digest is unknown, and as QUEUE_FULL if they do not fit. Since protocol
-/// 4.
+/// Rejected as NO_BODY if a digest is unknown, and as QUEUE_FULL if they do not fit.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueRetained {
     #[prost(string, tag = "1")]
@@ -2093,7 +2090,7 @@ pub struct RetainedCopy {
     #[prost(uint32, tag = "2")]
     pub qos: u32,
 }
-/// Records that retained messages are still to be sent for these subscriptions. Since protocol 4.
+/// Records that retained messages are still to be sent for these subscriptions.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrackRetained {
     #[prost(string, tag = "1")]
@@ -2168,7 +2165,7 @@ pub struct Release {
     pub packet_id: u32,
 }
 /// Records which members of shared subscriptions get QoS 2 messages of the outbox. The first
-/// assignment stays, so that a repeated message reaches no second member. Since protocol 4.
+/// assignment stays, so that a repeated message reaches no second member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Assignments {
     #[prost(message, repeated, tag = "1")]
@@ -2194,10 +2191,10 @@ pub struct Assignment {
 pub struct OutboxDone {
     #[prost(uint64, tag = "1")]
     pub up_to: u64,
-    /// Further delivered messages, which may have overtaken others. Since protocol 7.
+    /// Further delivered messages, which may have overtaken others.
     #[prost(uint64, repeated, tag = "2")]
     pub numbers: ::prost::alloc::vec::Vec<u64>,
-    /// The messages that remain up to this number wait for a lost shard. Since protocol 7.
+    /// The messages that remain up to this number wait for a lost shard.
     #[prost(uint64, tag = "3")]
     pub overtaken_to: u64,
     /// Tenants take turns at the room that this makes for receipts and timers. Since protocol 8.
@@ -2218,7 +2215,7 @@ pub struct Retain {
     pub may_sync_later: bool,
     #[prost(message, optional, boxed, tag = "5")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
-    /// A topic that has a message keeps it, and the answer has one `existed`. Since protocol 9.
+    /// A topic that has a message keeps it, and the answer has one `existed`.
     #[prost(bool, tag = "6")]
     pub only_if_missing: bool,
 }
@@ -2237,7 +2234,7 @@ pub struct EndSession {
     /// Limit as in Connect.
     #[prost(uint32, tag = "2")]
     pub release_max: u32,
-    /// Rejected as SESSION_EXISTS, without a change, if the client is connected. Since protocol 6.
+    /// Rejected as SESSION_EXISTS, without a change, if the client is connected.
     #[prost(bool, tag = "3")]
     pub only_if_offline: bool,
 }
@@ -2272,18 +2269,16 @@ pub struct RestoreSession {
     pub queue_bytes_max: u64,
     #[prost(bool, tag = "11")]
     pub drop_oldest: bool,
-    /// Since protocol 4.
     #[prost(message, repeated, tag = "12")]
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
-    /// Its expiry does not run, and its will is not due, before `ReleaseHeld`. Since protocol 9.
+    /// Its expiry does not run, and its will is not due, before `ReleaseHeld`.
     #[prost(bool, tag = "13")]
     pub is_held: bool,
     /// Needs `is_held`.
     #[prost(message, optional, boxed, tag = "14")]
     pub will: ::core::option::Option<::prost::alloc::boxed::Box<Will>>,
 }
-/// Starts the expiry and the wills of some held sessions. Repeat it until none is left. Since
-/// protocol 9.
+/// Starts the expiry and the wills of some held sessions. Repeat it until none is left.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseHeld {
     /// As in `Continuity`.
@@ -2318,14 +2313,13 @@ pub struct RestoreMessage {
     /// The client has sent its PUBREC, so only the PUBREL is to be sent.
     #[prost(bool, tag = "9")]
     pub received: bool,
-    /// The digest of a message from `KeepBody`, which replaces `publication`. Rejected as NO_BODY
-    /// if it is unknown. Since protocol 4.
+    /// The digest of a message from `KeepBody`, which replaces `publication`. Rejected as NO_BODY if
+    /// it is unknown.
     #[prost(bytes = "bytes", tag = "10")]
     pub digest: ::prost::bytes::Bytes,
-    /// Since protocol 5.
     #[prost(enumeration = "Tracking", tag = "11")]
     pub tracking: i32,
-    /// Replaces the limits of the session's queue. Since protocol 6.
+    /// Replaces the limits of the session's queue.
     #[prost(message, optional, tag = "12")]
     pub limits: ::core::option::Option<RestoreLimits>,
 }
@@ -2629,11 +2623,10 @@ pub enum ReceiptKind {
     Denied = 5,
     TooLarge = 6,
     Refused = 7,
-    /// The receipt has no client. Since protocol 6.
+    /// The receipt has no client.
     NoSubscribers = 8,
-    /// The session was above its `FairShare`. Since protocol 8.
+    /// The session was above its `FairShare`.
     NoRoom = 9,
-    /// Since protocol 8.
     Cancelled = 10,
 }
 impl ReceiptKind {
@@ -2828,7 +2821,7 @@ pub struct Inspect {
     pub shard: u32,
     #[prost(
         oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 15, 10, 11, 12, 13, 14, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25"
+        tags = "2, 3, 4, 5, 10, 18, 19, 23, 25, 7, 8, 15, 9, 11, 12, 13, 14, 20, 21, 22, 24, 26, 16, 17, 27"
     )]
     pub question: ::core::option::Option<inspect::Question>,
 }
@@ -2836,6 +2829,7 @@ pub struct Inspect {
 pub mod inspect {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Question {
+        /// Questions about `shard`.
         #[prost(message, tag = "2")]
         Sessions(super::SessionQuery),
         #[prost(message, tag = "3")]
@@ -2844,59 +2838,57 @@ pub mod inspect {
         Subscriptions(super::SubscriptionQuery),
         #[prost(message, tag = "5")]
         Keepers(super::KeepersOf),
-        #[prost(message, tag = "6")]
-        Totals(super::TotalsOf),
-        /// Subscriptions of connected clients without a persistent session. Ignores `shard`.
-        #[prost(message, tag = "7")]
-        Connected(super::SubscriptionQuery),
-        /// The addresses of these clients, if they are connected to the node. Ignores `shard`.
-        #[prost(message, tag = "8")]
-        Addresses(super::AddressesOf),
-        /// Recent refusals of the node. Ignores `shard`.
-        #[prost(message, tag = "9")]
-        Refusals(super::RefusalQuery),
-        /// The identities of these clients, if they are connected to the node. Ignores `shard`.
-        #[prost(message, tag = "15")]
-        Authors(super::AddressesOf),
         /// The sessions with the most queued messages, the longest queue first.
         #[prost(message, tag = "10")]
         LongestQueues(super::Ranking),
-        /// The connections for which the most bytes wait in the node's memory. Ignores `shard`.
+        #[prost(message, tag = "18")]
+        Timers(super::TimerQuery),
+        #[prost(message, tag = "19")]
+        Level(super::LevelQuery),
+        /// What tenants store in the shard.
+        #[prost(message, tag = "23")]
+        TenantsStored(super::TenantQuery),
+        #[prost(message, tag = "25")]
+        Command(super::CommandQuery),
+        /// Questions about the node, from here on.
+        /// Subscriptions of connected clients without a persistent session.
+        #[prost(message, tag = "7")]
+        Connected(super::SubscriptionQuery),
+        /// The addresses of these clients, if they are connected to the node.
+        #[prost(message, tag = "8")]
+        Addresses(super::ClientIds),
+        /// The identities of these clients, if they are connected to the node.
+        #[prost(message, tag = "15")]
+        Authors(super::ClientIds),
+        #[prost(message, tag = "9")]
+        Refusals(super::RefusalQuery),
+        /// The connections for which the most bytes wait in the node's memory.
         #[prost(message, tag = "11")]
         Slowest(super::Ranking),
-        /// Counts of several shards at once. Ignores `shard`. Since protocol 4.
         #[prost(message, tag = "12")]
         Counts(super::CountsOf),
-        /// These ignore `shard`. Since protocol 5.
         #[prost(message, tag = "13")]
         Trace(super::PollTrace),
         #[prost(message, tag = "14")]
         ClientsAt(super::ClientsAt),
-        #[prost(message, tag = "16")]
-        ChangeSubscription(super::ChangeSubscription),
-        #[prost(message, tag = "17")]
-        ForgetAnswers(super::ForgetAnswers),
-        /// Since protocol 5.
-        #[prost(message, tag = "18")]
-        Timers(super::TimerQuery),
-        /// Since protocol 8. All but `level` ignore `shard`.
-        #[prost(message, tag = "19")]
-        Level(super::LevelQuery),
         #[prost(message, tag = "20")]
         Story(super::StoryOf),
         #[prost(message, tag = "21")]
         Top(super::TopQuery),
         #[prost(message, tag = "22")]
         Settings(super::AskSettings),
-        /// What tenants store in the shard. Since protocol 8.
-        #[prost(message, tag = "23")]
-        TenantsStored(super::TenantQuery),
-        /// The connections and traffic of tenants on the node. Ignores `shard`. Since protocol 8.
+        /// The connections and traffic of tenants.
         #[prost(message, tag = "24")]
         TenantsTraffic(super::TenantQuery),
-        /// Since protocol 8.
-        #[prost(message, tag = "25")]
-        Command(super::CommandQuery),
+        #[prost(message, tag = "26")]
+        Tokens(super::TokensOf),
+        /// Requests that change something on the node.
+        #[prost(message, tag = "16")]
+        ChangeSubscription(super::ChangeSubscription),
+        #[prost(message, tag = "17")]
+        ForgetAnswers(super::ForgetAnswers),
+        #[prost(message, tag = "27")]
+        ForgetTenant(super::ForgetTenant),
     }
 }
 /// Searches the queues of a shard for a message that has receipts.
@@ -2933,10 +2925,9 @@ pub struct TenantQuery {
     /// A shard answers only once all that is in its outbox now has been published.
     #[prost(bool, tag = "3")]
     pub awaits_outbox: bool,
-    /// A node first forgets the stories and refusals of the tenant `first`, which is deleted.
+    /// The forms of `ForgetTenant` and `TokensOf` in protocol 9. Only `protocol_9.rs` uses them.
     #[prost(bool, tag = "4")]
     pub forgets_clients: bool,
-    /// A node answers with only the API tokens that are bound to the tenant `first`. Since protocol 9.
     #[prost(bool, tag = "5")]
     pub lists_tokens: bool,
 }
@@ -2962,13 +2953,31 @@ pub struct TenantUsage {
     pub sent: ::core::option::Option<Amount>,
     #[prost(uint64, tag = "9")]
     pub refusals: u64,
-    /// Wills, QoS 2 messages and receipts that are not published yet. Since protocol 9.
+    /// Wills, QoS 2 messages and receipts that are not published yet.
     #[prost(message, optional, tag = "10")]
     pub pending: ::core::option::Option<Amount>,
+    /// The form of `BoundTokens` in protocol 9. Only `protocol_9.rs` uses it.
     #[prost(message, repeated, tag = "11")]
     pub tokens: ::prost::alloc::vec::Vec<BoundToken>,
 }
-/// A static token of the API that is bound to a tenant. Since protocol 9.
+/// Makes a node forget the stories and refusals of a deleted tenant's clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetTenant {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+}
+/// Lists a node's API tokens that are bound to a tenant.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokensOf {
+    #[prost(string, tag = "1")]
+    pub tenant: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BoundTokens {
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<BoundToken>,
+}
+/// A static token of the API that is bound to a tenant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BoundToken {
     /// The value of the ban that would revoke it.
@@ -3085,7 +3094,7 @@ pub struct SharedSettings {
     /// The keys that have changed in its file, but need a restart.
     #[prost(string, repeated, tag = "3")]
     pub needs_restart: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether its files have changed, but could not be loaded. Since protocol 9.
+    /// Whether its files have changed, but could not be loaded.
     #[prost(bool, tag = "4")]
     pub has_failed_reload: bool,
 }
@@ -3114,16 +3123,15 @@ pub struct TimerQuery {
     /// Sorts by id, so that a replaced timer keeps its place.
     #[prost(bool, tag = "4")]
     pub by_id: bool,
-    /// Only the timers of this client id, and of this user. Empty: of any. Nodes before protocol 8
-    /// ignore both.
+    /// Only the timers of this client id, and of this user. Empty: of any.
     #[prost(string, tag = "5")]
     pub publisher: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub user: ::prost::alloc::string::String,
-    /// Only the timers for this tenant's topics. Empty: of any. Since protocol 8.
+    /// Only the timers for this tenant's topics. Empty: of any.
     #[prost(string, tag = "7")]
     pub tenant: ::prost::alloc::string::String,
-    /// Only the timers with these ids, in ascending order. It needs `by_id`. Since protocol 8.
+    /// Only the timers with these ids, in ascending order. It needs `by_id`.
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
@@ -3161,7 +3169,7 @@ pub struct SessionQuery {
     /// Only sessions connected to this node.
     #[prost(uint64, optional, tag = "6")]
     pub node: ::core::option::Option<u64>,
-    /// Only sessions whose subscriptions are all within this tenant. Empty: any. Since protocol 9.
+    /// Only sessions whose subscriptions are all within this tenant. Empty: any.
     #[prost(string, tag = "7")]
     pub tenant: ::prost::alloc::string::String,
 }
@@ -3196,7 +3204,7 @@ pub struct SubscriptionQuery {
     pub client_part: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub filter_part: ::prost::alloc::string::String,
-    /// Selects sessions like `SessionQuery.tenant`. Since protocol 9.
+    /// Selects sessions like `SessionQuery.tenant`.
     #[prost(string, tag = "6")]
     pub tenant: ::prost::alloc::string::String,
 }
@@ -3207,12 +3215,10 @@ pub struct KeepersOf {
     pub topic: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub listed_max: u64,
-    /// Only the sessions of the tenant whose client ids begin with this. Since protocol 9.
+    /// Only the sessions of the tenant whose client ids begin with this.
     #[prost(string, tag = "3")]
     pub prefix: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TotalsOf {}
 /// Clears the cached answers of the login service.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetAnswers {}
@@ -3248,77 +3254,83 @@ pub struct RefusalQuery {
     /// Matches any part of the client id, the user name or the address.
     #[prost(string, tag = "6")]
     pub part: ::prost::alloc::string::String,
-    /// Empty: of any tenant, or none. Since protocol 8.
+    /// Empty: of any tenant, or none.
     #[prost(string, tag = "7")]
     pub tenant: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AddressesOf {
+pub struct ClientIds {
     #[prost(string, repeated, tag = "1")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The answer to an `Inspect`: either a list, or one `answer`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inspected {
+    /// Lists, which a `oneof` cannot hold.
     #[prost(message, repeated, tag = "1")]
     pub sessions: ::prost::alloc::vec::Vec<SessionFacts>,
     #[prost(message, repeated, tag = "2")]
     pub subscriptions: ::prost::alloc::vec::Vec<ClientSubscription>,
-    /// Unfinished deliveries, for a query of one session.
-    #[prost(message, repeated, tag = "3")]
-    pub queue: ::prost::alloc::vec::Vec<QueuedFacts>,
-    #[prost(message, optional, tag = "4")]
-    pub keepers: ::core::option::Option<Keepers>,
-    #[prost(message, optional, boxed, tag = "5")]
-    pub totals: ::core::option::Option<::prost::alloc::boxed::Box<Totals>>,
-    /// Whether a list has more results after the last one.
+    #[prost(message, repeated, tag = "12")]
+    pub slowest: ::prost::alloc::vec::Vec<SlowSubscriber>,
+    #[prost(string, repeated, tag = "16")]
+    pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "20")]
+    pub level: ::prost::alloc::vec::Vec<LevelEntry>,
+    #[prost(message, repeated, tag = "24")]
+    pub tenants: ::prost::alloc::vec::Vec<TenantUsage>,
+    /// Whether the list has more results after the last one.
     #[prost(bool, tag = "6")]
     pub more: bool,
-    /// One for each client in the query. Empty if the client is not connected to the node.
+    /// For `session`, beside `sessions` and `subscriptions`: its unfinished deliveries, and its will.
+    #[prost(message, repeated, tag = "3")]
+    pub queue: ::prost::alloc::vec::Vec<QueuedFacts>,
+    #[prost(message, optional, tag = "19")]
+    pub will: ::core::option::Option<WillFacts>,
+    /// For `addresses`, one of each for every client: its address, and the number of its subscriptions
+    /// that are not stored in a shard. The address is empty if it is not connected to the node.
     #[prost(string, repeated, tag = "7")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Newest first.
+    #[prost(uint32, repeated, tag = "10")]
+    pub subscription_counts: ::prost::alloc::vec::Vec<u32>,
+    /// For `authors`, one for each client. Empty if it is not connected, or has a large identity.
+    #[prost(message, repeated, tag = "15")]
+    pub authors: ::prost::alloc::vec::Vec<Author>,
+    /// For `refusals`, the newest first.
     #[prost(message, repeated, tag = "8")]
     pub refusals: ::prost::alloc::vec::Vec<Refusal>,
     /// Occurrences of each kind that match the query, regardless of its `kind` and `limit`.
     #[prost(message, repeated, tag = "9")]
     pub refusal_counts: ::prost::alloc::vec::Vec<RefusalCount>,
-    /// Numbers of subscriptions that are not stored in a shard, in the order of `addresses`.
-    #[prost(uint32, repeated, tag = "10")]
-    pub subscription_counts: ::prost::alloc::vec::Vec<u32>,
-    /// Set in answers about a node. Version 0.2.0 reads it.
-    #[prost(bool, tag = "11")]
-    pub detailed: bool,
-    /// One for each client in the query. Empty if it is not connected, or has a large identity.
-    #[prost(message, repeated, tag = "15")]
-    pub authors: ::prost::alloc::vec::Vec<Author>,
-    #[prost(message, repeated, tag = "12")]
-    pub slowest: ::prost::alloc::vec::Vec<SlowSubscriber>,
-    #[prost(message, optional, tag = "13")]
-    pub counts: ::core::option::Option<Counts>,
-    #[prost(message, optional, tag = "14")]
-    pub trace: ::core::option::Option<TracedEvents>,
-    #[prost(string, repeated, tag = "16")]
-    pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// As in a SUBACK or UNSUBACK. Absent: the connection has ended.
-    #[prost(uint32, optional, tag = "17")]
-    pub reason_code: ::core::option::Option<u32>,
-    #[prost(message, optional, boxed, tag = "18")]
-    pub timers: ::core::option::Option<::prost::alloc::boxed::Box<TimerPage>>,
-    /// Set for a query of one session. Version 0.3.0 leaves it out.
-    #[prost(message, optional, tag = "19")]
-    pub will: ::core::option::Option<WillFacts>,
-    #[prost(message, repeated, tag = "20")]
-    pub level: ::prost::alloc::vec::Vec<LevelEntry>,
-    #[prost(message, optional, boxed, tag = "21")]
-    pub story: ::core::option::Option<::prost::alloc::boxed::Box<Story>>,
-    #[prost(message, optional, boxed, tag = "22")]
-    pub top: ::core::option::Option<::prost::alloc::boxed::Box<Top>>,
-    #[prost(message, optional, boxed, tag = "23")]
-    pub settings: ::core::option::Option<::prost::alloc::boxed::Box<SharedSettings>>,
-    #[prost(message, repeated, tag = "24")]
-    pub tenants: ::prost::alloc::vec::Vec<TenantUsage>,
-    #[prost(message, optional, tag = "25")]
-    pub command: ::core::option::Option<CommandPage>,
+    #[prost(oneof = "inspected::Answer", tags = "4, 13, 14, 17, 18, 21, 22, 23, 25, 26")]
+    pub answer: ::core::option::Option<inspected::Answer>,
+}
+/// Nested message and enum types in `Inspected`.
+pub mod inspected {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Answer {
+        #[prost(message, tag = "4")]
+        Keepers(super::Keepers),
+        #[prost(message, tag = "13")]
+        Counts(super::Counts),
+        #[prost(message, tag = "14")]
+        Trace(super::TracedEvents),
+        /// As in a SUBACK or UNSUBACK. Absent: the connection has ended.
+        #[prost(uint32, tag = "17")]
+        ReasonCode(u32),
+        #[prost(message, tag = "18")]
+        Timers(super::TimerPage),
+        #[prost(message, tag = "21")]
+        Story(super::Story),
+        #[prost(message, tag = "22")]
+        Top(super::Top),
+        #[prost(message, tag = "23")]
+        Settings(super::SharedSettings),
+        #[prost(message, tag = "25")]
+        Command(super::CommandPage),
+        #[prost(message, tag = "26")]
+        Tokens(super::BoundTokens),
+    }
 }
 /// A session's will, without its payload.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3336,10 +3348,9 @@ pub struct WillFacts {
     /// The cluster's time at which it is published. Absent: the client is connected.
     #[prost(uint64, optional, tag = "6")]
     pub due_ms: ::core::option::Option<u64>,
-    /// It was addressed to `$delayed/`, and so sets a timer. Since protocol 8.
+    /// It was addressed to `$delayed/`, and so sets a timer.
     #[prost(bool, tag = "7")]
     pub is_timer: bool,
-    /// Since protocol 9.
     #[prost(uint32, tag = "8")]
     pub grace_s: u32,
 }
@@ -3387,13 +3398,12 @@ pub mod measure {
     pub enum Kind {
         Sessions = 0,
         Retained = 1,
-        /// Since protocol 5.
         Timers = 2,
-        /// The sessions that queue messages of `topic`. The bytes are 0 if all of them are above
-        /// their fair share with a message of `message_bytes`. Since protocol 8.
+        /// The sessions that queue messages of `topic`. The bytes are 0 if all of them are above their
+        /// fair share with a message of `message_bytes`.
         Receivers = 3,
-        /// The bytes of all that a tenant stores. Since protocol 8. From protocol 9 on, the count is
-        /// that of the subscriptions of its absent sessions.
+        /// The bytes of all that a tenant stores. The count is that of the subscriptions of its absent
+        /// sessions.
         Stored = 4,
     }
     impl Kind {
@@ -3593,7 +3603,7 @@ pub struct QueuedFacts {
     pub topic: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "7")]
     pub payload_bytes: ::core::option::Option<u64>,
-    /// Set if the delivery causes a receipt, and was read. Since protocol 8.
+    /// Set if the delivery causes a receipt, and was read.
     #[prost(string, optional, tag = "8")]
     pub receipt_id: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -3801,7 +3811,6 @@ pub mod partition_request {
         /// Only for the first partition of an integration.
         #[prost(message, tag = "6")]
         Candidate(::prost::alloc::boxed::Box<super::Candidate>),
-        /// Since protocol 7.
         #[prost(message, tag = "7")]
         Ends(super::AskEnds),
         #[prost(message, tag = "8")]
@@ -3820,10 +3829,6 @@ pub struct Candidate {
     /// The target's address, without secrets.
     #[prost(string, tag = "4")]
     pub target: ::prost::alloc::string::String,
-    /// A hash of the node's entry for the integration, which nodes before protocol 8 compare. Later
-    /// nodes repeat that of the runner.
-    #[prost(fixed64, tag = "5")]
-    pub digest: u64,
     /// The node runs the integration. Only then it sets the fields behind `leaves`.
     #[prost(bool, tag = "6")]
     pub is_running: bool,
@@ -3837,19 +3842,19 @@ pub struct Candidate {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "10")]
     pub error_at_ms: u64,
-    /// The failing message that has waited longest. Since protocol 5.
+    /// The failing message that has waited longest.
     #[prost(message, optional, tag = "11")]
     pub retried: ::core::option::Option<RetriedMessage>,
-    /// Advice on the entry, for operators. Since protocol 6.
+    /// Advice on the entry, for operators.
     #[prost(string, repeated, tag = "12")]
     pub hints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The messages from a remote broker or Kafka that this run has published, and that it has
-    /// skipped. Since protocol 8.
+    /// skipped.
     #[prost(uint64, tag = "13")]
     pub received: u64,
     #[prost(uint64, tag = "14")]
     pub refused: u64,
-    /// The rate of `received`, and the records that wait in Kafka. Since protocol 9.
+    /// The rate of `received`, and the records that wait in Kafka.
     #[prost(double, tag = "15")]
     pub received_per_second: f64,
     #[prost(uint64, optional, tag = "16")]
@@ -3884,9 +3889,6 @@ pub struct Election {
     /// All nodes with an entry have had the time to report.
     #[prost(bool, tag = "3")]
     pub is_settled: bool,
-    /// The candidates whose entry differs from that of the runner. Unused since protocol 8.
-    #[prost(string, repeated, tag = "4")]
-    pub differing_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The runner's last report. Until it has a state, the state and error are its predecessor's.
     #[prost(message, optional, tag = "5")]
     pub report: ::core::option::Option<Candidate>,
@@ -3934,7 +3936,7 @@ pub struct Borrow {
     /// Messages that the member finishes within a few milliseconds. It may get them in one run.
     #[prost(uint32, tag = "14")]
     pub run: u32,
-    /// The member's node. Since protocol 7.
+    /// The member's node.
     #[prost(uint64, tag = "15")]
     pub node: u64,
 }
@@ -3967,7 +3969,7 @@ pub struct ReadOpenKeys {
     pub is_keyed_by_topic: bool,
 }
 /// Reads dead letters. The offsets of the request and the answer are their numbers. The answer's
-/// `end` is behind the last one, but nodes of protocol 5 leave it at 0.
+/// `end` is behind the last one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadDeadLetters {
     #[prost(uint64, tag = "1")]
@@ -4037,7 +4039,7 @@ pub struct NodeStreams {
     #[prost(message, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionFacts>,
     /// Set if other files have made the default budget shrink to this. Above it, streams keep their
-    /// size, and backlogs refuse. Since protocol 9.
+    /// size, and backlogs refuse.
     #[prost(uint64, optional, tag = "3")]
     pub shrunk_bytes_max: ::core::option::Option<u64>,
 }
@@ -4084,7 +4086,6 @@ pub struct PartitionFacts {
     /// The part of `bytes` that dead letters take.
     #[prost(uint64, tag = "16")]
     pub dead_letter_bytes: u64,
-    /// Nodes up to version 0.5.0 leave it out.
     #[prost(message, optional, tag = "17")]
     pub trim_order: ::core::option::Option<TrimOrder>,
 }
@@ -4116,10 +4117,10 @@ pub struct MemberLoans {
     /// Messages that its rules or packet size have forbidden, since this leader has known it.
     #[prost(uint64, tag = "3")]
     pub declined: u64,
-    /// Messages that it has finished in a second, over the last five to ten. Since protocol 9.
+    /// Messages that it has finished in a second, over the last five to ten.
     #[prost(double, tag = "4")]
     pub finished_per_second: f64,
-    /// The cluster's time at which it got its oldest unfinished message. 0: none. Since protocol 9.
+    /// The cluster's time at which it got its oldest unfinished message. 0: none.
     #[prost(uint64, tag = "5")]
     pub oldest_lent_ms: u64,
 }
@@ -4280,7 +4281,7 @@ pub struct HelloResponse {
     /// caller. Absent: no answer.
     #[prost(string, optional, tag = "4")]
     pub refill_refusal: ::core::option::Option<::prost::alloc::string::String>,
-    /// The answer to `resize`. Empty: accepted. Absent: the node's version does not know it.
+    /// The answer to `resize`. Empty: accepted. Absent: no answer.
     #[prost(string, optional, tag = "5")]
     pub resize_refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -4309,7 +4310,7 @@ pub struct Opening {
     /// The intended receiver. Any other node at its address refuses the stream.
     #[prost(uint64, tag = "2")]
     pub to: u64,
-    /// The other nodes that have connected to the sender. Since protocol 5.
+    /// The other nodes that have connected to the sender.
     #[prost(message, repeated, tag = "3")]
     pub sightings: ::prost::alloc::vec::Vec<Sighting>,
 }
@@ -4330,7 +4331,7 @@ pub struct CallRequest {
     pub cuts: ::prost::alloc::vec::Vec<Cut>,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 33, 36, 37, 39, 41, 42, 43, 44"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 29, 30, 33, 36, 37, 39, 41, 42, 43, 44"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -4354,9 +4355,6 @@ pub mod call_request {
         ReadIndex(super::ReadIndex),
         #[prost(message, tag = "9")]
         ReadRetained(super::ReadRetained),
-        /// Not answered since protocol 7.
-        #[prost(message, tag = "10")]
-        FetchQueue(super::FetchQueue),
         #[prost(message, tag = "11")]
         QueuesGrew(super::QueuesGrew),
         #[prost(message, tag = "12")]
@@ -4391,8 +4389,6 @@ pub mod call_request {
         AskStreams(super::AskStreams),
         #[prost(message, tag = "27")]
         FlushProposals(super::FlushProposals),
-        #[prost(message, tag = "28")]
-        AskQueueEnd(super::AskQueueEnd),
         #[prost(message, tag = "29")]
         ShareTicketKeys(super::ShareTicketKeys),
         #[prost(message, tag = "30")]
@@ -4423,7 +4419,7 @@ pub struct CallResponse {
     pub cuts: ::prost::alloc::vec::Vec<Cut>,
     #[prost(
         oneof = "call_response::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 30, 33, 36, 37, 39, 40, 41, 42, 43"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 30, 33, 36, 37, 39, 40, 41, 42, 43"
     )]
     pub body: ::core::option::Option<call_response::Body>,
 }
@@ -4474,8 +4470,6 @@ pub mod call_response {
         Records(super::Records),
         #[prost(message, tag = "22")]
         Streams(super::NodeStreams),
-        #[prost(uint64, tag = "23")]
-        QueueEnd(u64),
         #[prost(message, tag = "30")]
         Census(super::CensusAnswer),
         #[prost(message, tag = "33")]
@@ -4496,8 +4490,8 @@ pub mod call_response {
         BodyPiece(::prost::bytes::Bytes),
     }
 }
-/// A large body that was taken out of a request or an answer. A receiver that lacks it reads it
-/// from the sender. Since protocol 7.
+/// A large body that was taken out of a request or an answer. A receiver that lacks it reads it from
+/// the sender.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cut {
     /// The position of its field among the log entries and payloads of the message.
@@ -4526,7 +4520,7 @@ pub struct ReadBody {
     pub is_line_full: bool,
 }
 /// Asks the leader of these topics' shards to let one publisher's node store and route their
-/// retained messages. The answer is `done`, or BUSY if others use one of them. Since protocol 7.
+/// retained messages. The answer is `done`, or BUSY if others use one of them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimTopics {
     /// A random number for the publisher. Its claims may overlap.
@@ -4567,7 +4561,7 @@ pub struct RetainedMessage {
     /// It may wait for the next round.
     #[prost(bool, tag = "7")]
     pub may_wait: bool,
-    /// It may reach shards before lower numbers of its outbox. Since protocol 6.
+    /// It may reach shards before lower numbers of its outbox.
     #[prost(bool, tag = "8")]
     pub is_unordered: bool,
     #[prost(message, optional, boxed, tag = "9")]
@@ -4601,7 +4595,7 @@ pub struct RetainedAnswer {
     /// Every matching queue is full.
     #[prost(bool, tag = "3")]
     pub without_room: bool,
-    /// As in `Appended`. Since protocol 9.
+    /// As in `Appended`.
     #[prost(bool, tag = "4")]
     pub are_absent: bool,
 }
@@ -4612,7 +4606,7 @@ pub struct AwaitOutbox {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// Asks about this one message, and is answered at once. Since protocol 7.
+    /// Asks about this one message, and is answered at once.
     #[prost(bool, tag = "3")]
     pub is_single: bool,
 }
@@ -4656,19 +4650,19 @@ pub struct NodeNumbers {
     /// The most urgent ones.
     #[prost(message, repeated, tag = "14")]
     pub certificate_notices: ::prost::alloc::vec::Vec<CertificateNotice>,
-    /// The node has found damage in its files. Since protocol 4.
+    /// The node has found damage in its files.
     #[prost(bool, tag = "15")]
     pub is_damaged: bool,
-    /// The most severe ones. Since protocol 5.
+    /// The most severe ones.
     #[prost(message, repeated, tag = "16")]
     pub conditions: ::prost::alloc::vec::Vec<AlarmCondition>,
-    /// Established connections that ended against the client's will. Version 0.3.0 leaves it out.
+    /// Established connections that ended against the client's will.
     #[prost(uint64, optional, tag = "17")]
     pub connections_lost: ::core::option::Option<u64>,
     /// The ids of the groups that have a busy partition led by this node.
     #[prost(uint64, repeated, tag = "18")]
     pub busy_groups: ::prost::alloc::vec::Vec<u64>,
-    /// A hash of the node's `SharedSettings`. 0: it has none to compare. Since protocol 8.
+    /// A hash of the node's `SharedSettings`. 0: it has none to compare.
     #[prost(fixed64, tag = "19")]
     pub settings_digest: u64,
 }
@@ -4686,7 +4680,7 @@ pub struct AlarmCondition {
     #[prost(string, repeated, tag = "4")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// Asks the collecting node for the numbers of all members and shards. Since protocol 4.
+/// Asks the collecting node for the numbers of all members and shards.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskCensus {
     /// Asks for the census of the current interval, which all nodes record. Otherwise for a new one.
@@ -4763,10 +4757,6 @@ pub struct ConnectionFacts {
     /// Set only if the session is not persistent.
     #[prost(message, repeated, tag = "9")]
     pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
-    /// Whether `subscriptions` includes shared ones. Always set: version 0.2.0 reads it.
-    #[prost(bool, tag = "10")]
-    pub with_shared: bool,
-    /// Since protocol 5.
     #[prost(message, optional, tag = "11")]
     pub traffic: ::core::option::Option<ConnectionTraffic>,
 }
@@ -4881,11 +4871,10 @@ pub struct AppendEntries {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesAnswer {
-    /// The request was a heartbeat, which may be sent again in `RepeatHeartbeats`. Since protocol 4.
+    /// The request was a heartbeat, which may be sent again in `RepeatHeartbeats`.
     #[prost(bool, tag = "5")]
     pub is_repeatable: bool,
     /// The time that the follower took to store the entries, most of it for the sync.
-    /// Version 0.5.0 sends 0.
     #[prost(uint32, tag = "6")]
     pub stored_in_ms: u32,
     #[prost(oneof = "append_entries_answer::Answer", tags = "1, 2, 3, 4")]
@@ -4907,7 +4896,7 @@ pub mod append_entries_answer {
     }
 }
 /// The heartbeats of several groups, each equal to the last one that the follower has accepted.
-/// Answered at once, without the disk. Since protocol 4.
+/// Answered at once, without the disk.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RepeatHeartbeats {
     #[prost(message, repeated, tag = "1")]
@@ -5103,7 +5092,7 @@ pub mod session_part {
     }
 }
 /// Asks a shard's leader to store those of these messages that the shard lacks. So nodes that want
-/// the same message do not each write it to the log. Answered with `done`. Since protocol 4.
+/// the same message do not each write it to the log. Answered with `done`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeepBodies {
     #[prost(uint32, tag = "1")]
@@ -5140,7 +5129,7 @@ pub struct Retained {
     pub withheld_bytes: u64,
 }
 /// Asks a node for the read indexes of the shards that it leads, and which of them have retained
-/// messages for some filters. Since protocol 4.
+/// messages for some filters.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SurveyRetained {
     #[prost(uint32, repeated, tag = "1")]
@@ -5172,7 +5161,7 @@ pub struct ShardSurvey {
     #[prost(bool, tag = "4")]
     pub is_unsearched: bool,
 }
-/// Several `ReadRetained` for shards that one node leads. Since protocol 4.
+/// Several `ReadRetained` for shards that one node leads.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadRetainedPages {
     #[prost(message, repeated, tag = "1")]
@@ -5233,7 +5222,7 @@ pub struct Fetched {
     #[prost(bool, tag = "7")]
     pub is_deferred: bool,
 }
-/// Reads the queues of many sessions of one shard. Since protocol 6.
+/// Reads the queues of many sessions of one shard.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchQueues {
     #[prost(message, repeated, tag = "1")]
@@ -5279,8 +5268,7 @@ pub struct QueuesGrew {
     pub term: u64,
 }
 /// Closes the client's connection on this node, unless its epoch is higher than `epoch`. Answered
-/// once it is closed: with `kicked` if `by` is set, since only newer callers understand that answer,
-/// and with `done` otherwise.
+/// with `kicked` once it is closed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Kick {
     #[prost(string, tag = "1")]
@@ -5330,7 +5318,7 @@ pub struct BarrierAnswer {
     /// The node serves clients.
     #[prost(bool, tag = "2")]
     pub serves: bool,
-    /// The node's data waits for its line, and moves. Since protocol 7.
+    /// The node's data waits for its line, and moves.
     #[prost(bool, tag = "3")]
     pub is_line_full: bool,
 }
@@ -5363,7 +5351,7 @@ pub struct RenewLease {
     /// Nodes that do not answer a takeover. The leader declares them down once their lease has expired.
     #[prost(uint64, repeated, tag = "10")]
     pub awaited: ::prost::alloc::vec::Vec<u64>,
-    /// The cluster's last downtime, or else the node's own. Since protocol 7.
+    /// The cluster's last downtime, or else the node's own.
     #[prost(message, optional, tag = "11")]
     pub downtime: ::core::option::Option<Downtime>,
     #[prost(message, optional, boxed, tag = "12")]
@@ -5436,14 +5424,10 @@ pub struct Lease {
     /// The sick nodes.
     #[prost(message, repeated, tag = "8")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// Live members whose lease has certainly expired, so that their connections are closed. Empty from
-    /// protocol 5 on, with which a node may resume its connections.
-    #[prost(uint64, repeated, tag = "9")]
-    pub expired: ::prost::alloc::vec::Vec<u64>,
     /// The wall clock of most nodes, minus the cluster's time. Absent: no majority agrees.
     #[prost(sint64, optional, tag = "10")]
     pub date_offset_ms: ::core::option::Option<i64>,
-    /// The last time in which all nodes were off. Since protocol 7.
+    /// The last time in which all nodes were off.
     #[prost(message, optional, tag = "11")]
     pub downtime: ::core::option::Option<Downtime>,
     #[prost(message, optional, boxed, tag = "12")]
@@ -5550,20 +5534,13 @@ pub struct ForwardMessage {
     #[prost(message, optional, boxed, tag = "10")]
     pub fence: ::core::option::Option<::prost::alloc::boxed::Box<Fence>>,
 }
-/// Waits until the commands that a node has proposed to a shard are committed. Since protocol 4.
+/// Waits until the commands that a node has proposed to a shard are committed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FlushProposals {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
 }
-/// Asks the leader of a client's shard for the sequence number of its next message. Since protocol
-/// 4.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AskQueueEnd {
-    #[prost(string, tag = "1")]
-    pub client: ::prost::alloc::string::String,
-}
-/// The same for many clients of one shard. Since protocol 6.
+/// Asks the leader of these clients' shard for the sequence number of each one's next message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskQueueEnds {
     #[prost(string, repeated, tag = "1")]
@@ -5576,7 +5553,7 @@ pub struct QueueEnds {
     pub ends: ::prost::alloc::vec::Vec<u64>,
 }
 /// The keys for TLS session tickets that the caller holds. They are never stored. Answered with
-/// `done`. Since protocol 4.
+/// `done`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareTicketKeys {
     /// The number of nodes that were ever retired, as known to the caller. A receiver that counts
@@ -5715,12 +5692,12 @@ pub struct ShardRecord {
     /// The highest `OutboxDone.overtaken_to`.
     #[prost(uint64, tag = "11")]
     pub outbox_overtaken_to: u64,
-    /// The hashes of the tenants that had the last turns. Since protocol 8.
+    /// The hashes of the tenants that had the last turns.
     #[prost(fixed32, tag = "12")]
     pub last_receipt_turn: u32,
     #[prost(fixed32, tag = "13")]
     pub last_timer_turn: u32,
-    /// The highest token of each integration, and the bars in the order of their ends. Since protocol 9.
+    /// The highest token of each integration, and the bars in the order of their ends.
     #[prost(message, repeated, tag = "14")]
     pub fences: ::prost::alloc::vec::Vec<Fence>,
     #[prost(message, repeated, tag = "15")]
@@ -5801,7 +5778,7 @@ pub struct SessionRecord {
     #[prost(message, optional, tag = "6")]
     pub will: ::core::option::Option<Will>,
     /// Set while the client is disconnected and `will` is still to be published. With a
-    /// `session_expiry_s` of 0, the session has ended, and only its will is left. Since protocol 9.
+    /// `session_expiry_s` of 0, the session has ended, and only its will is left.
     #[prost(uint64, optional, tag = "7")]
     pub will_due_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "8")]
@@ -5847,7 +5824,6 @@ pub struct QueueRecord {
     pub retained: ::prost::alloc::vec::Vec<RetainedCursor>,
     #[prost(message, repeated, tag = "8")]
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
-    /// Since protocol 6.
     #[prost(message, optional, tag = "9")]
     pub waiting: ::core::option::Option<WaitingRecord>,
 }
@@ -6009,13 +5985,13 @@ pub struct PartitionRecord {
     /// Present from the first block of dead letters on. Since protocol 6.
     #[prost(message, optional, tag = "13")]
     pub dead_letters: ::core::option::Option<DeadLetterNumbers>,
-    /// See `Trim`. Since protocol 7.
+    /// See `Trim`.
     #[prost(uint64, tag = "14")]
     pub drops_dead_letters_until_ms: u64,
-    /// Dead letters with a lower offset are not dropped. Since protocol 7.
+    /// Dead letters with a lower offset are not dropped.
     #[prost(uint64, tag = "15")]
     pub requeued_until: u64,
-    /// The offsets between which dead letters with moved keys were requeued. Since protocol 7.
+    /// The offsets between which dead letters with moved keys were requeued.
     #[prost(uint64, tag = "16")]
     pub moved_keys_start: u64,
     #[prost(uint64, tag = "17")]

@@ -49,7 +49,6 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         definition: channels.definition,
         chosen_until: None,
         others: 0,
-        runner_digest: 0,
         epoch: None,
         claim: None,
         running: None,
@@ -166,8 +165,6 @@ struct LocalCandidate {
     chosen_until: Option<Instant>,
     /// The number of other candidates.
     others: u32,
-    /// Repeated in each report, so that a node of version 0.5.0 sees no difference in an upgrade.
-    runner_digest: u64,
     /// The last epoch that this node has claimed for a source, and the claim that is under way.
     epoch: Option<u64>,
     claim: Option<JoinHandle<Option<u64>>>,
@@ -256,7 +253,6 @@ impl LocalCandidate {
             node_name: self.operator.node_name(),
             kind: definition.kind.to_string(),
             target: definition.address.clone(),
-            digest: self.runner_digest,
             is_running: self.chosen_until.is_some(),
             leaves,
             ..Candidate::default()
@@ -285,7 +281,6 @@ impl LocalCandidate {
             let is_chosen = election.runner == cluster.node_id().0;
             self.chosen_until = is_chosen.then_some(asked_at + CANDIDATE_TIMEOUT);
             self.others = election.candidates.saturating_sub(u32::from(!leaves));
-            self.runner_digest = election.report.map_or(0, |report| report.digest);
         }
     }
 

@@ -2,6 +2,7 @@
 #![allow(missing_docs, reason = "the comments are in the .proto files")]
 
 mod amounts;
+mod answer;
 mod command_class;
 mod date;
 mod disconnect_reason;

@@ -514,6 +514,34 @@ async fn peers_of_other_versions_or_clusters_are_refused_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_nodes_list_the_tokens_of_a_tenant_and_forget_it_with_each_protocol() {
+    for protocol in cluster::protocol::OLDEST..=cluster::PROTOCOL {
+        let fleet = Fleet::new(3);
+        let mut nodes = Vec::new();
+        for number in 1..=3 {
+            let dir = tempfile::tempdir().unwrap();
+            nodes.push(fleet.start_as(protocol, number, dir).await.unwrap());
+        }
+        let ops = nodes[0].cluster.ops();
+        let serves = |cluster: &Cluster| cluster.is_ready() && cluster.protocol() == protocol;
+        let is_formed = || ops.member_count() == 3 && nodes.iter().all(|node| serves(&node.cluster));
+        wait_for("all nodes serve", is_formed).await;
+
+        let tokens = ops.bound_tokens("listed").await.found;
+        let bans: Vec<&str> = tokens.iter().map(|token| token.ban.as_str()).collect();
+        assert_eq!(bans, ["listed"; 3], "protocol {protocol}");
+        ops.forget_tenant("deleted").await;
+        for node in &nodes {
+            assert_eq!(
+                *node.notes.forgotten_tenants.lock(),
+                ["deleted"],
+                "protocol {protocol}"
+            );
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_protocol_version_is_used_once_all_nodes_support_it() {
     const OLD: u32 = cluster::PROTOCOL;
     const NEW: u32 = OLD + 1;

@@ -382,7 +382,6 @@ pub(crate) fn connection(node: &Arc<Node>, client: &str) -> ConnectionFacts {
         persistent: facts.persistent,
         in_flight: facts.in_flight.load(Ordering::Relaxed),
         subscriptions,
-        with_shared: true,
         traffic: Some(facts.activity.traffic(node.steady_ms())),
     }
 }

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use cluster::proto::inspect::Question;
-use cluster::proto::{Author, Inspected, RefusalCount, RefusalQuery, Story, TenantUsage};
+use cluster::proto::inspected::Answer;
+use cluster::proto::{Author, BoundTokens, Inspected, RefusalCount, RefusalQuery, Story};
 
 use crate::auth::author;
 use crate::net::certificates::now_s;
@@ -44,6 +45,12 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
             node.authenticator.forget_answers();
             registry.recheck_all();
         }
+        Question::ForgetTenant(forget) => {
+            node.audit.stories.forget_prefix(&format!("{}/", forget.tenant));
+            node.audit
+                .refusals
+                .forget(|refusal| refusal.tenant == forget.tenant);
+        }
         Question::Refusals(query) => {
             let page = refusals(node, expired, query);
             let counts = page.counts.into_iter();
@@ -53,33 +60,24 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
         Question::Slowest(ranking) => {
             found.slowest = registry.slowest(ranking.limit.min(RANKED_MAX) as usize)
         }
-        Question::Story(of) => found.story = Some(Box::new(story(node, &of.client))),
-        Question::TenantsTraffic(query) if query.lists_tokens => {
-            found.tenants.push(TenantUsage {
-                tokens: node.audit.bound_tokens.lock()(&query.first),
-                ..TenantUsage::default()
-            });
-        }
+        Question::Story(of) => found.answer = Some(Answer::Story(story(node, &of.client))),
         Question::TenantsTraffic(query) => {
-            if query.forgets_clients {
-                node.audit.stories.forget_prefix(&format!("{}/", query.first));
-                node.audit
-                    .refusals
-                    .forget(|refusal| refusal.tenant == query.first);
-            }
             found.tenants = operator::tenant_traffic(node, &query.first, query.limit as usize);
         }
-        Question::Top(query) => {
-            found.top = Some(Box::new(
-                node.metrics.top.of_last(query.minutes, node.steady_ms()),
-            ));
+        Question::Tokens(of) => {
+            let tokens = node.audit.bound_tokens.lock()(&of.tenant);
+            found.answer = Some(Answer::Tokens(BoundTokens { tokens }));
         }
-        Question::Trace(poll) => found.trace = node.audit.traces.poll(poll),
+        Question::Top(query) => {
+            let top = node.metrics.top.of_last(query.minutes, node.steady_ms());
+            found.answer = Some(Answer::Top(top));
+        }
+        Question::Trace(poll) => found.answer = node.audit.traces.poll(poll).map(Answer::Trace),
         // The cluster answers these itself.
         Question::ChangeSubscription(_) | Question::Counts(_) | Question::Settings(_) => {}
         Question::Sessions(_) | Question::Session(_) | Question::Subscriptions(_) | Question::Keepers(_) => {}
         Question::Timers(_) | Question::Command(_) | Question::LongestQueues(_) | Question::Level(_) => {}
-        Question::TenantsStored(_) | Question::Totals(_) => {}
+        Question::TenantsStored(_) => {}
     }
     found
 }
@@ -98,7 +96,6 @@ fn author_of(registry: &Registry, client: &str) -> Option<Author> {
     }
 }
 
-/// The clients and messages that this node has recently refused or dropped.
 /// Whether a time is before the deletion of a tenant. A node that was away then has not forgotten
 /// the tenant's clients.
 fn precedes_deletion(node: &Node, tenant: &str, time_ms: u64) -> bool {
@@ -117,6 +114,7 @@ fn story(node: &Node, client: &str) -> Story {
     story
 }
 
+/// The clients and messages that this node has recently refused or dropped.
 fn refusals(node: &Node, expired: &ExpiredSessions, query: &RefusalQuery) -> RefusalPage {
     let streams = node.cluster.streams().all();
     let name_of = |id: u64| match streams.iter().find(|stream| stream.id == id) {

@@ -8,6 +8,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{AskSettings, NodeId, SharedSetting, SharedSettings};
 use futures_util::future::join_all;
 use hash_maps::quality::FixedState;
@@ -95,9 +96,13 @@ impl Ops {
             .chain([(self.local.id, self.settings_digest())])
             .filter(|(node, digest)| *digest != 0 && known.get(node) != Some(digest));
         let question = Question::Settings(AskSettings {});
-        let asked = changed.map(async |(node, digest)| {
-            Some((node, digest, self.ask_node(node, &question).await?.settings?))
-        });
+        let asked =
+            changed.map(
+                async |(node, digest)| match self.ask_node(node, &question).await?.answer? {
+                    Answer::Settings(settings) => Some((node, digest, settings)),
+                    _ => None,
+                },
+            );
         let answers = join_all(asked).await;
         let members = self.members();
         let is_up = |node: &NodeId| members.contains(&(*node, false));

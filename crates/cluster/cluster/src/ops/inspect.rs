@@ -7,6 +7,7 @@ mod behind;
 mod commands;
 mod connections;
 mod counts;
+mod protocol_9;
 mod recent;
 mod refusals;
 mod replica;
@@ -19,6 +20,7 @@ mod tree;
 use std::time::Duration;
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{
     AskNumbers, AskToMove, ClientSubscription, Inspect, Inspected, Keepers, KeepersOf, NodeId, NodeNumbers,
     QueuedFacts, SessionFacts, SessionOf, SessionQuery, ShardId, Subscription, SubscriptionQuery, WillFacts,
@@ -26,7 +28,7 @@ use cluster_proto::{
 use futures_util::future::join_all;
 
 use super::Ops;
-use crate::base::{Ask, Call, NodeRoute};
+use crate::base::{Ask, Call, NodeRoute, protocol};
 
 pub use commands::REPEATABLE_ID_PREFIX;
 pub use refusals::ClusterRefusals;
@@ -193,7 +195,10 @@ impl Ops {
             listed_max: max as u64,
             prefix: prefix.to_owned(),
         });
-        self.ask_shard(shard, question).await?.keepers
+        match self.ask_shard(shard, question).await?.answer? {
+            Answer::Keepers(keepers) => Some(keepers),
+            _ => None,
+        }
     }
 
     /// Counters of every member. `None` for members that do not answer within a second.
@@ -256,15 +261,20 @@ impl Ops {
     }
 
     /// Asks all live members, including this node, and collects a part of each answer. A member
-    /// that is down has no connections, so it is missing only from questions about the past.
+    /// that is down has no connections, so it is missing only from questions about the past or about
+    /// its files.
     async fn ask_nodes<P: IntoIterator>(
         &self,
         question: Question,
         part: impl Fn(Inspected) -> P,
     ) -> Gathered<Vec<(NodeId, P::Item)>> {
-        let is_about_past = matches!(
+        let needs_all = matches!(
             question,
-            Question::Refusals(_) | Question::Story(_) | Question::Top(_) | Question::TenantsTraffic(_)
+            Question::Refusals(_)
+                | Question::Story(_)
+                | Question::Top(_)
+                | Question::TenantsTraffic(_)
+                | Question::Tokens(_)
         );
         // This node is not among the members before it has joined, and after it has left.
         let others = self
@@ -282,7 +292,7 @@ impl Ops {
                 None => missing.push(node),
             }
         }
-        if is_about_past {
+        if needs_all {
             missing.extend(down.into_iter().map(|(node, _)| node));
         }
         Gathered { found, missing }
@@ -322,12 +332,19 @@ impl Ops {
             | Question::TenantsStored(_) => SLOW_REQUEST_TIMEOUT,
             _ => Inspect::TIMEOUT,
         };
-        let question = Some(question.clone());
         let peers = self.local.links.peers.as_ref()?;
-        peers
-            .ask_within(node, Inspect { shard, question }, within)
-            .await
-            .ok()
+        let ask = async |question| {
+            let question = Some(question);
+            peers
+                .ask_within(node, Inspect { shard, question }, within)
+                .await
+                .ok()
+        };
+        if !self.meta.uses_protocol(protocol::OWN_QUESTIONS) {
+            let found = ask(protocol_9::old_question(question)).await?;
+            return Some(protocol_9::new_answer(question, found));
+        }
+        ask(question.clone()).await
     }
 
     async fn ask<C: Call>(&self, node: NodeId, request: C) -> Option<C::Answer> {

@@ -110,7 +110,6 @@ impl Tally {
             candidates: self.candidates.len() as u32,
             is_settled: self.is_settled(now),
             report: self.report.clone(),
-            ..Election::default()
         }
     }
 }

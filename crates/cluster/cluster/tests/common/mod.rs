@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster::proto::{
-    Connect, Connected, ForwardMessage, Publication, ShardCommand, ShareMember, Subscribe, Subscribed,
-    Subscription, shard_command::Command, shard_response::Response,
+    BoundToken, BoundTokens, Connect, Connected, ForwardMessage, Inspected, Publication, ShardCommand,
+    ShareMember, Subscribe, Subscribed, Subscription, inspect::Question, inspected::Answer,
+    shard_command::Command, shard_response::Response,
 };
 use cluster::{
     Cluster, Config, Epoch, NodeId, NodeRoute, Observer, PeerConfig, ShardId, StartError, SystemClock,
@@ -28,6 +29,7 @@ pub(crate) struct Notes {
     pub(crate) kicked: Mutex<Vec<(String, u64)>>,
     pub(crate) forwarded: Mutex<Vec<ForwardMessage>>,
     pub(crate) members: Mutex<Vec<(String, ShareMember, bool)>>,
+    pub(crate) forgotten_tenants: Mutex<Vec<String>>,
 }
 
 /// Counts how often a session's queue has grown.
@@ -67,6 +69,22 @@ impl Observer for Notes {
     }
     fn fenced(&self) {
         self.fenced.fetch_add(1, Ordering::Relaxed);
+    }
+    /// Each tenant has one token, whose ban is the tenant's name.
+    fn answer(&self, question: &Question) -> Inspected {
+        let mut found = Inspected::default();
+        match question {
+            Question::Tokens(of) => {
+                let tokens = vec![BoundToken {
+                    ban: of.tenant.clone(),
+                    name: String::new(),
+                }];
+                found.answer = Some(Answer::Tokens(BoundTokens { tokens }));
+            }
+            Question::ForgetTenant(forget) => self.forgotten_tenants.lock().push(forget.tenant.clone()),
+            _ => {}
+        }
+        found
     }
 }
 

@@ -85,14 +85,7 @@ async fn remove_some(
             Err(error) => return Err(error.to_string()),
         }
     }
-    let forgetting = TenantQuery {
-        first: space.name().to_owned(),
-        limit: 1,
-        forgets_clients: true,
-        ..TenantQuery::default()
-    };
-    // A node that does not answer has most likely lost its memory.
-    operator.cluster().ops().tenants(&forgetting).await;
+    operator.cluster().ops().forget_tenant(space.name()).await;
     Ok(true)
 }
 

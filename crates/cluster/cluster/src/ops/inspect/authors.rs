@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{AddressesOf, Author, SessionFacts};
+use cluster_proto::{Author, ClientIds, SessionFacts};
 use futures_util::future::join_all;
 
 use super::super::Ops;
@@ -23,7 +23,7 @@ impl Ops {
             .map(async |(node, clients)| {
                 let mut found = Vec::new();
                 for clients in clients.chunks(CLIENTS_PER_QUESTION) {
-                    let question = Question::Authors(AddressesOf {
+                    let question = Question::Authors(ClientIds {
                         clients: clients.to_vec(),
                     });
                     let Some(answer) = self.ask_node(node, &question).await else {

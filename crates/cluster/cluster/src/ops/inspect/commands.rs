@@ -2,6 +2,7 @@
 //! every delivery that was acknowledged before the request.
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{
     Bar, CancelDeliveries, Cancellation, CommandQuery, Inspected, QueuedCopies, ShardId,
     shard_command::Command, shard_response::Response,
@@ -49,7 +50,9 @@ impl Ops {
         let mut bar = self.bar_for(&query);
         loop {
             let found = self.ask_shard(shard, Question::Command(query.clone())).await;
-            let page = found?.command?;
+            let Answer::Command(page) = found?.answer? else {
+                return None;
+            };
             if !page.queues.is_empty() && bar.is_some() {
                 // A repeat may arrive until the bar is committed, so the page is read again.
                 self.cancel_copies(shard, Vec::new(), bar.take()).await?;
@@ -107,9 +110,6 @@ impl Ops {
         let page = page.await.ok()?.inspect_err(|error| {
             tracing::error!(%error, shard = slot.id.0, "reading a queued message failed");
         });
-        Some(Inspected {
-            command: Some(page.ok()?),
-            ..Inspected::default()
-        })
+        Some(Answer::Command(page.ok()?).into())
     }
 }

@@ -5,8 +5,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{
-    AddressesOf, AskConnection, ChangeSubscription, ClientSubscription, ClientsAt, ConnectionFacts,
+    AskConnection, ChangeSubscription, ClientIds, ClientSubscription, ClientsAt, ConnectionFacts,
     ForgetAnswers, NodeId, PollTrace, SessionFacts, SubscriptionQuery, TracedEvents,
 };
 use futures_util::future::join_all;
@@ -49,8 +50,11 @@ impl Ops {
     pub async fn poll_trace(&self, poll: &PollTrace) -> Vec<(NodeId, Option<TracedEvents>)> {
         let question = Question::Trace(poll.clone());
         let asked = self.meta.live_members().into_iter().map(async |node| {
-            let answer = self.ask_node(node, &question).await;
-            (node, answer.and_then(|answer| answer.trace))
+            let found = self.ask_node(node, &question).await;
+            match found.and_then(|found| found.answer) {
+                Some(Answer::Trace(events)) => (node, Some(events)),
+                _ => (node, None),
+            }
         });
         join_all(asked).await
     }
@@ -58,9 +62,11 @@ impl Ops {
     /// Subscribes or unsubscribes for a connected client. Returns the MQTT reason code, if the
     /// outcome is known.
     pub async fn change_subscription(&self, node: NodeId, change: ChangeSubscription) -> Option<u32> {
-        self.ask_node(node, &Question::ChangeSubscription(change))
-            .await?
-            .reason_code
+        let question = Question::ChangeSubscription(change);
+        match self.ask_node(node, &question).await?.answer? {
+            Answer::ReasonCode(code) => Some(code),
+            _ => None,
+        }
     }
 
     pub(super) async fn change_subscription_here(&self, change: &ChangeSubscription) -> Option<u32> {
@@ -112,7 +118,7 @@ impl Ops {
         node: NodeId,
         clients: Vec<String>,
     ) -> Option<Vec<(String, ConnectionSummary)>> {
-        let question = Question::Addresses(AddressesOf {
+        let question = Question::Addresses(ClientIds {
             clients: clients.clone(),
         });
         let answer = self.ask_node(node, &question).await?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{Amount, Counts, CountsOf, Measure, NodeId, ShardCounts, ShardId};
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
@@ -76,7 +77,10 @@ impl Ops {
                     shards,
                     ..question.clone()
                 });
-                self.ask_node(node, &question).await?.counts
+                match self.ask_node(node, &question).await?.answer? {
+                    Answer::Counts(counts) => Some(counts),
+                    _ => None,
+                }
             });
             for counts in join_all(asked).await.into_iter().flatten() {
                 counted.add(counts);

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{
     ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, SessionFacts,
     SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
@@ -13,6 +14,7 @@ use futures_util::future::BoxFuture;
 use mqtt_topic::TopicSpace;
 
 use super::super::Ops;
+use super::protocol_9;
 use crate::base::{Observer, searched_user, simulation_env};
 use crate::local::failed;
 use crate::shard::Slot;
@@ -62,7 +64,11 @@ impl Ops {
             });
         };
         let shard = ShardId(u16::try_from(request.shard).unwrap_or(u16::MAX));
-        match self.answer(shard, &question).await {
+        let found = match protocol_9::new_question(&question) {
+            Some(meant) => self.answer(shard, &meant).await.map(protocol_9::old_answer),
+            None => self.answer(shard, &question).await,
+        };
+        match found {
             Some(found) => call_response::Body::Inspected(found),
             None => failed(Reason::NoReplica, None),
         }
@@ -82,46 +88,43 @@ impl Ops {
                 self.shards.catch_up(slot).await;
                 Some(slot)
             };
-            let mut found = Inspected::default();
             match question {
-                Question::Sessions(query) => return sessions(slot().await?, query).await,
-                Question::Session(of) => {
-                    return session(slot().await?, of, self.local.observer.clone()).await;
-                }
-                Question::Subscriptions(query) => return subscriptions(slot().await?, query).await,
-                Question::Keepers(of) => return keepers(slot().await?, of),
-                Question::Timers(query) => return self.timers_here(slot().await?, query.clone()).await,
-                Question::Command(query) => return self.command_here(slot().await?, query.clone()).await,
-                Question::LongestQueues(ranking) => {
-                    return longest_queues(slot().await?, ranking.limit).await;
-                }
-                Question::Level(query) => return super::tree::level(slot().await?, query).await,
-                Question::TenantsStored(query) => return self.tenants_here(slot().await?, query).await,
-                // No supported version asks this.
-                Question::Totals(_) => return None,
+                Question::Sessions(query) => sessions(slot().await?, query).await,
+                Question::Session(of) => session(slot().await?, of, self.local.observer.clone()).await,
+                Question::Subscriptions(query) => subscriptions(slot().await?, query).await,
+                Question::Keepers(of) => keepers(slot().await?, of),
+                Question::Timers(query) => self.timers_here(slot().await?, query.clone()).await,
+                Question::Command(query) => self.command_here(slot().await?, query.clone()).await,
+                Question::LongestQueues(ranking) => longest_queues(slot().await?, ranking.limit).await,
+                Question::Level(query) => super::tree::level(slot().await?, query).await,
+                Question::TenantsStored(query) => self.tenants_here(slot().await?, query).await,
 
-                Question::Counts(of) => found.counts = Some(self.shards.count_here(of)),
-                Question::Settings(_) => found.settings = Some(Box::new(self.shared_settings())),
-                Question::ChangeSubscription(change) => {
-                    found.reason_code = self.change_subscription_here(change).await;
-                }
+                Question::Counts(of) => Some(Answer::Counts(self.shards.count_here(of)).into()),
+                Question::Settings(_) => Some(Answer::Settings(self.shared_settings()).into()),
+                Question::ChangeSubscription(change) => Some(Inspected {
+                    answer: self
+                        .change_subscription_here(change)
+                        .await
+                        .map(Answer::ReasonCode),
+                    ..Inspected::default()
+                }),
                 Question::Addresses(_)
                 | Question::Authors(_)
                 | Question::ForgetAnswers(_)
                 | Question::Story(_)
-                | Question::Trace(_) => found = self.local.observer.answer(question),
+                | Question::Trace(_) => Some(self.local.observer.answer(question)),
                 Question::ClientsAt(_)
                 | Question::Connected(_)
+                | Question::ForgetTenant(_)
                 | Question::Refusals(_)
                 | Question::Slowest(_)
                 | Question::TenantsTraffic(_)
+                | Question::Tokens(_)
                 | Question::Top(_) => {
                     let question = question.clone();
-                    found = self.observed(move |observer| observer.answer(&question)).await;
+                    Some(self.observed(move |observer| observer.answer(&question)).await)
                 }
             }
-            found.detailed = true;
-            Some(found)
         })
     }
 
@@ -347,13 +350,11 @@ fn keepers(slot: &Slot, of: &KeepersOf) -> Option<Inspected> {
     clients.sort_unstable();
     clients.dedup();
     let listed = clamp_items(of.listed_max);
-    Some(Inspected {
-        keepers: Some(Keepers {
-            count: clients.len() as u64,
-            first: clients.iter().take(listed).map(ToString::to_string).collect(),
-        }),
-        ..Inspected::default()
-    })
+    let keepers = Keepers {
+        count: clients.len() as u64,
+        first: clients.iter().take(listed).map(ToString::to_string).collect(),
+    };
+    Some(Answer::Keepers(keepers).into())
 }
 
 fn facts(client: &str, view: SessionView) -> SessionFacts {

@@ -1,11 +1,13 @@
-//! Adds up what tenants store in the shards, and their traffic on the nodes.
+//! Adds up what tenants store in the shards, and their traffic on the nodes. Also asks the nodes
+//! for their part in a tenant's deletion.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cluster_proto::inspect::Question;
-use cluster_proto::{Amount, BoundToken, Inspected, TenantQuery, TenantUsage};
+use cluster_proto::inspected::Answer;
+use cluster_proto::{Amount, BoundToken, ForgetTenant, Inspected, TenantQuery, TenantUsage, TokensOf};
 use cluster_state::{SessionView, ShardState};
 
 use super::super::Ops;
@@ -41,13 +43,23 @@ impl Ops {
 
     /// The API tokens that are bound to a tenant on any node.
     pub async fn bound_tokens(&self, tenant: &str) -> Gathered<Vec<BoundToken>> {
-        let question = Question::TenantsTraffic(TenantQuery {
-            first: tenant.to_owned(),
-            lists_tokens: true,
-            ..TenantQuery::default()
-        });
-        let answers = self.ask_nodes(question, |answer| answer.tenants).await;
-        answers.map(|found| found.into_iter().flat_map(|(_, usage)| usage.tokens).collect())
+        let tenant = tenant.to_owned();
+        let tokens = |found: Inspected| match found.answer {
+            Some(Answer::Tokens(bound)) => bound.tokens,
+            _ => Vec::new(),
+        };
+        let all = self
+            .ask_nodes(Question::Tokens(TokensOf { tenant }), tokens)
+            .await;
+        all.map(|found| found.into_iter().map(|(_, token)| token).collect())
+    }
+
+    /// Makes the nodes forget the stories and refusals of a deleted tenant's clients. A node that
+    /// does not answer has most likely lost its memory.
+    pub async fn forget_tenant(&self, tenant: &str) {
+        let tenant = tenant.to_owned();
+        self.ask_nodes(Question::ForgetTenant(ForgetTenant { tenant }), Some)
+            .await;
     }
 
     pub(super) async fn tenants_here(&self, slot: &Arc<Slot>, query: &TenantQuery) -> Option<Inspected> {

@@ -2,6 +2,7 @@
 //! pending timer that was acknowledged before the request.
 
 use cluster_proto::inspect::Question;
+use cluster_proto::inspected::Answer;
 use cluster_proto::{Inspected, ShardId, TimerPage, TimerQuery};
 use cluster_state::ShardState;
 use futures_util::future::{join_all, try_join_all};
@@ -43,8 +44,10 @@ impl Ops {
     /// The shard has no quorum, or cannot read a message.
     pub async fn timers_in(&self, shard: ShardId, query: &TimerQuery) -> Result<TimerPage, ShardUnavailable> {
         let found = self.ask_shard(shard, Question::Timers(query.clone())).await;
-        let page = found.and_then(|found| found.timers);
-        page.map(|page| *page).ok_or(ShardUnavailable(shard))
+        match found.and_then(|found| found.answer) {
+            Some(Answer::Timers(page)) => Ok(page),
+            _ => Err(ShardUnavailable(shard)),
+        }
     }
 
     pub(super) async fn timers_here(&self, slot: &Arc<Slot>, query: TimerQuery) -> Option<Inspected> {
@@ -66,10 +69,7 @@ impl Ops {
         }
         let page =
             page.inspect_err(|error| tracing::error!(%error, shard = slot.id.0, "reading a timer failed"));
-        Some(Inspected {
-            timers: Some(Box::new(page.ok()?)),
-            ..Inspected::default()
-        })
+        Some(Answer::Timers(page.ok()?).into())
     }
 }
 
