@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cluster_proto::raft::LogId;
+use cluster_proto::raft::{LogId, entry::Payload};
 use cluster_proto::{
     Append, Connect, NodeId, Publication, ShardCommand, ShardEntry, ShardId, Subscribe, Subscription, Will,
     shard_command::Command,
@@ -188,7 +188,7 @@ async fn the_leader_stamps_its_entries_with_the_protocol() {
     let log = cluster.shards().replicas().next().unwrap().log.clone();
     let last = log.state().last.unwrap().index;
     let payload = log.entries(last..last + 1).unwrap().pop().unwrap().payload;
-    let Some(proto::entry::Payload::Normal(entry)) = payload else {
+    let Some(Payload::Normal(entry)) = payload else {
         panic!("{payload:?}");
     };
     assert_eq!(ShardEntry::decode(entry).unwrap().protocol, crate::PROTOCOL);
