@@ -23,7 +23,7 @@ fn main() -> ExitCode {
         rustc: "unknown",
         manual: Manual::default(),
     };
-    flotilla_server::main_with(build, |broker| {
+    command_line::main_with(build, |broker| {
         let first = broker.with(|broker| broker.addresses()[0].clone());
         let (name, address) = first.expect("the broker has just started");
         tokio::spawn(serve_links(broker.clone(), name, address.ip()));

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use flotilla_server::{BuildInfo, Manual};
+use command_line::{BuildInfo, Manual};
 
 /// Unlike the system allocator, jemalloc returns memory to the system after many sessions or
 /// messages were removed.
@@ -11,7 +11,7 @@ use flotilla_server::{BuildInfo, Manual};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    flotilla_server::main(BuildInfo {
+    command_line::main(BuildInfo {
         version: env!("CARGO_PKG_VERSION"),
         commit: env!("FLOTILLA_COMMIT"),
         rustc: env!("FLOTILLA_RUSTC"),

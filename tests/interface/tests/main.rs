@@ -12,7 +12,7 @@ use crate::support::{Difference, Names, add_schema, check, judge, read};
 #[test]
 fn commands_and_flags_stay() -> Result<()> {
     let mut names = Names::default();
-    add_command(&mut names, "flotilla", &flotilla_server::command());
+    add_command(&mut names, "flotilla", &command_line::command());
     check("commands", "Commands, flags, their values and variables", &names)
 }
 

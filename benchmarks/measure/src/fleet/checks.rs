@@ -178,7 +178,7 @@ mod tests {
             count("crates/cluster/cluster/src/membership/actions.rs", false),
             0
         );
-        assert_eq!(count("crates/program/command-line/src/start.rs", false), 1);
+        assert_eq!(count("crates/program/flotilla-server/src/start.rs", false), 1);
     }
 
     #[test]

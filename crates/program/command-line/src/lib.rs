@@ -5,36 +5,21 @@
 extern crate terminal;
 
 mod arguments;
-mod check_config;
 mod completions;
-mod config;
 mod create_secret;
-mod end_entities;
-mod files_limit;
-#[cfg(fuzzing)]
-pub mod fuzz;
 mod health;
-mod journal;
-mod log;
 mod man;
-mod metrics;
-mod notify;
 mod passwd;
 mod prepare_upgrade;
 mod recover;
-mod reload;
 mod smoke_test;
-mod start;
-mod streams;
-mod tokens;
-mod version;
 
-use std::path::Path;
 use std::process::ExitCode;
 
 use admin::SharedBroker;
 pub use admin::{BuildInfo, Manual};
 use clap::{CommandFactory, FromArgMatches};
+use flotilla_server::{Mistakes, print_error};
 use terminal::EXIT_WRONG_CONFIGURATION;
 
 use arguments::{Arguments, Command};
@@ -44,14 +29,9 @@ pub fn command() -> clap::Command {
     Arguments::command()
 }
 
-/// Validates the text of a configuration file, ignoring flags and environment.
-pub fn check_configuration(path: &Path, text: &str) -> anyhow::Result<broker::config::Config> {
-    Ok(config::from_text(path, text)?.config)
-}
-
 /// Exits if the command line is wrong.
 fn parse_command_line(commit: &str) -> Command {
-    let long_version: &str = version::long_version(commit).leak();
+    let long_version: &str = flotilla_server::long_version(commit).leak();
     let matches = command().long_version(long_version).get_matches();
     let parsed = Arguments::from_arg_matches(&matches);
     let mut parsed = parsed.unwrap_or_else(|error| error.format(&mut command()).exit());
@@ -79,8 +59,8 @@ pub fn main(build: BuildInfo) -> ExitCode {
 /// runtime, before the node reports that it is ready.
 pub fn main_with(build: BuildInfo, on_start: fn(SharedBroker)) -> ExitCode {
     let result = match parse_command_line(build.commit) {
-        Command::Start(flags) => start::run(&flags, build, on_start).map(|()| ExitCode::SUCCESS),
-        Command::CheckConfig(arguments) => check_config::run(&arguments),
+        Command::Start(flags) => flotilla_server::start(&flags, build, on_start).map(|()| ExitCode::SUCCESS),
+        Command::CheckConfig(arguments) => flotilla_server::check_config(&arguments),
         Command::Certs(arguments) => certs::run(&arguments),
         Command::Passwd(arguments) => passwd::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Recover(arguments) => recover::run(&arguments),
@@ -93,17 +73,17 @@ pub fn main_with(build: BuildInfo, on_start: fn(SharedBroker)) -> ExitCode {
         Command::Man => man::print().map(|()| ExitCode::SUCCESS),
         Command::Pub(arguments) => Ok(flotilla_client::publish(&arguments)),
         Command::Sub(arguments) => Ok(flotilla_client::subscribe(&arguments)),
-        Command::Import(arguments) => import::run(&arguments, check_configuration),
+        Command::Import(arguments) => import::run(&arguments, flotilla_server::check_configuration),
         Command::Bench(arguments) => flotilla_bench::run(arguments).map(|()| ExitCode::SUCCESS),
     };
     match result {
         Ok(code) => code,
-        Err(error) if error.is::<config::Mistakes>() => {
-            journal::print_error(&error.to_string());
+        Err(error) if error.is::<Mistakes>() => {
+            print_error(&error.to_string());
             ExitCode::from(EXIT_WRONG_CONFIGURATION)
         }
         Err(error) => {
-            journal::print_error(&format!("{error:#}"));
+            print_error(&format!("{error:#}"));
             let refused = error.downcast_ref::<ctl::Refused>();
             refused.map_or(ExitCode::FAILURE, ctl::Refused::exit_code)
         }

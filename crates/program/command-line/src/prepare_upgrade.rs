@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use cluster::proto::Resize;
 
-use crate::arguments::{ConfigFlags, PrepareUpgradeArguments};
-use crate::config;
+use crate::arguments::PrepareUpgradeArguments;
 use plan::{Step, Target};
 use pods::Greeter;
 
@@ -34,12 +33,12 @@ async fn prepare(arguments: &PrepareUpgradeArguments) -> anyhow::Result<()> {
         println!("no pod is running: nothing to prepare");
         return Ok(());
     }
-    let flags = ConfigFlags {
+    let flags = flotilla_server::ConfigFlags {
         config: Some(arguments.config.clone()),
         pending: arguments.pending.clone(),
-        ..ConfigFlags::default()
+        ..Default::default()
     };
-    let config = config::load(&flags)?.config;
+    let config = flotilla_server::load_configuration(&flags)?.config;
     println!("the configuration is valid");
     let greeter = Greeter::new(arguments, &config.cluster)?;
     let target = Target {

@@ -12,7 +12,6 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::arguments::RecoverArguments;
-use crate::config;
 use terminal::{EXIT_PROBLEM_FOUND, plain_lines};
 
 /// Like `println`, but a closed output does not interrupt the recovery. The exit code tells the result.
@@ -23,7 +22,7 @@ macro_rules! report {
 }
 
 pub(crate) fn run(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
-    let loaded = config::load(&arguments.flags)?;
+    let loaded = flotilla_server::load_configuration(&arguments.flags)?;
     let path = &loaded.config.node.data_dir;
     if let Some(file) = &loaded.file {
         eprintln!("configuration: {}", file.display());

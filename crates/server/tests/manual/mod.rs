@@ -1,6 +1,6 @@
 //! The links of the manual that is built into the program.
 
-use flotilla_server::Manual;
+use command_line::Manual;
 
 const MANUAL: Manual = Manual {
     pages: include!(concat!(env!("OUT_DIR"), "/pages.rs")),

@@ -3,10 +3,9 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use clap::Parser;
+use clap::{Args, Command, FromArgMatches};
 
 use super::*;
-use crate::arguments::{Arguments, Command};
 
 /// The sources of a configuration.
 #[derive(Default)]
@@ -18,10 +17,9 @@ struct Sources<'a> {
 
 impl Sources<'_> {
     fn load(&self) -> Result<Loaded, Mistakes> {
-        let arguments = Arguments::try_parse_from(["flotilla", "start"].iter().chain(self.flags)).unwrap();
-        let Command::Start(flags) = arguments.command else {
-            panic!("not the start command")
-        };
+        let command = ConfigFlags::augment_args(Command::new("start").no_binary_name(true));
+        let flags =
+            ConfigFlags::from_arg_matches(&command.try_get_matches_from(self.flags).unwrap()).unwrap();
         let mut draft = Draft::default();
         file::parse(Path::new("flotilla.toml"), self.file, &mut draft);
         let owned = self

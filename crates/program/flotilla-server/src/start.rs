@@ -43,7 +43,8 @@ const DEFAULT_THREADS_MAX: usize = 128;
 /// Time for which the start waits until new integrations collect messages.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) fn run(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
+/// Runs a node until it is stopped. `on_start` is called within its runtime, before it is ready.
+pub fn run(flags: &ConfigFlags, build: BuildInfo, on_start: fn(SharedBroker)) -> anyhow::Result<()> {
     run_node(flags, build, on_start).inspect_err(|_| {
         if let Some(hint) = config::system_file_hint(flags) {
             journal::print_error(&hint);

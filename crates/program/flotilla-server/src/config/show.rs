@@ -4,13 +4,13 @@
 use std::fmt::{self, Write};
 
 use broker::config::{Mark, SectionReference};
-use clap::CommandFactory;
+use clap::{Args, Command};
 use toml::{Table, Value};
 
 use super::draft::{Setting, Target};
 use super::keys::{self, INTEGRATIONS, LISTENERS, LISTS};
 use super::{Loaded, Origin};
-use crate::arguments::Arguments;
+use crate::arguments::ConfigFlags;
 
 const COMMENT_COLUMN: usize = 44;
 
@@ -407,9 +407,7 @@ fn write_flags(text: &mut String) -> fmt::Result {
         text,
         "\n## Flags of `flotilla start`\n\n| flag | meaning |\n| --- | --- |"
     )?;
-    let command = Arguments::command();
-    let start = command.find_subcommand("start").into_iter();
-    for flag in start.flat_map(|start| start.get_arguments()) {
+    for flag in ConfigFlags::augment_args(Command::new("start")).get_arguments() {
         let Some(long) = flag.get_long() else { continue };
         let takes_value = flag.get_action().takes_values();
         let value = flag.get_value_names().filter(|_| takes_value).unwrap_or_default();

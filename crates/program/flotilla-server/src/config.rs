@@ -57,14 +57,15 @@ pub(crate) struct Mistake {
 
 /// All mistakes of a configuration, sorted by origin.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Mistakes(Vec<Mistake>);
+pub struct Mistakes(Vec<Mistake>);
 
 /// A valid configuration, with the origin of its values.
 #[derive(Debug)]
-pub(crate) struct Loaded {
-    pub(crate) config: Config,
+pub struct Loaded {
+    /// The effective values.
+    pub config: Config,
     /// The configuration file that was read.
-    pub(crate) file: Option<PathBuf>,
+    pub file: Option<PathBuf>,
     /// The limits before they have grown with this machine's memory.
     written_limits: Limits,
     draft: Draft,
@@ -92,14 +93,14 @@ impl Loaded {
     }
 
     /// Warnings about misspelled environment variables, ambiguous paths, and keys without effect.
-    pub(crate) fn warnings(&self) -> &[String] {
+    pub fn warnings(&self) -> &[String] {
         &self.draft.warnings
     }
 }
 
 /// Loads the configuration from the flags, the environment, and the file that is named or found.
 /// Limits that are not set follow from the memory budget on this machine.
-pub(crate) fn load(flags: &ConfigFlags) -> Result<Loaded, Mistakes> {
+pub fn load(flags: &ConfigFlags) -> Result<Loaded, Mistakes> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
     let mut loaded = load_with(flags, variables)?;

@@ -33,6 +33,6 @@ pub(crate) fn with_priority(level: Level, text: &str) -> Cow<'_, str> {
 }
 
 /// Prints the error that ends the program.
-pub(crate) fn print_error(error: &str) {
+pub fn print_error(error: &str) {
     eprintln!("{}", with_priority(Level::ERROR, &format!("flotilla: {error}")));
 }

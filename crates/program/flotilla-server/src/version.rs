@@ -10,7 +10,7 @@ pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 pub(crate) const NOT_OPTIMIZED: &str = "not optimized: for real loads, build with `cargo build --release`";
 
 /// The output of `--version` after the program's name. `-V` prints only the first line.
-pub(crate) fn long_version(commit: &str) -> String {
+pub fn long_version(commit: &str) -> String {
     format!("{VERSION}\ncommit: {commit}\nprotocol: {PROTOCOL}\nlayout: {LAYOUT}")
 }
 

@@ -12,7 +12,8 @@ use crate::arguments::CheckConfigArguments;
 use crate::start::security::needs_cluster_users;
 use crate::{config, end_entities};
 
-pub(crate) fn run(arguments: &CheckConfigArguments) -> anyhow::Result<ExitCode> {
+/// Runs `flotilla check-config`.
+pub fn run(arguments: &CheckConfigArguments) -> anyhow::Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     let text = if arguments.reference {
         config::reference()
