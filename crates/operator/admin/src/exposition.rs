@@ -1,22 +1,25 @@
-//! Metrics that are computed for each scrape, written by the exporter's formatter.
+//! Metrics that are computed for each scrape, written with the exporter's formatter.
 //!
 //! They bypass its recorder. That would round counters of seconds down to whole numbers, and keep
 //! the series of a deleted stream.
 
-use std::fmt::Display;
+use std::fmt::{Display, Write};
 
-use metrics::{Key, Label};
-use metrics_exporter_prometheus::LabelSet;
-use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
+use metrics_exporter_prometheus::formatting::{sanitize_label_value, write_help_line, write_type_line};
 
-/// The labels of a series, by name.
-pub(crate) fn labels(pairs: &[(&'static str, &str)]) -> LabelSet {
-    // The formatter takes a backslash for the start of an escape sequence, so that `a\b` and `a\\b`
-    // would become the same series. It leaves pairs of backslashes as they are.
-    let labels = pairs
-        .iter()
-        .map(|(name, value)| Label::new(*name, value.replace('\\', r"\\")));
-    LabelSet::from_key_and_global(&Key::from_parts("", Vec::from_iter(labels)), &Default::default())
+/// The labels of a series. They are escaped once, for all metrics that have them.
+#[derive(Default)]
+pub(crate) struct Labels(String);
+
+/// Makes labels from their names and values.
+pub(crate) fn labels(pairs: &[(&str, &str)]) -> Labels {
+    let pairs = pairs.iter().map(|(name, value)| {
+        // The formatter takes a backslash for the start of an escape sequence, so that `a\b` and
+        // `a\\b` would become the same series. It leaves pairs of backslashes as they are.
+        let value = sanitize_label_value(&value.replace('\\', r"\\"));
+        format!("{name}=\"{value}\"")
+    });
+    Labels(format!("{{{}}}", Vec::from_iter(pairs).join(",")))
 }
 
 /// Appends the description and the type of a metric. Names of counters end with `_total`.
@@ -31,15 +34,16 @@ pub(crate) fn head(text: &mut String, name: &str, help: &str) {
 }
 
 /// Appends one series of the metric whose [`head`] is the last one.
-pub(crate) fn series(text: &mut String, name: &str, labels: &LabelSet, value: impl Display) {
-    write_metric_line::<&str, _>(text, name, None, labels, None, value, None);
+pub(crate) fn series(text: &mut String, name: &str, labels: &Labels, value: impl Display) {
+    // Writing to a String cannot fail.
+    _ = writeln!(text, "{name}{} {value}", labels.0);
 }
 
 /// Appends a metric without labels, if it has a value.
 pub(crate) fn sample(text: &mut String, name: &str, help: &str, value: Option<impl Display>) {
     if let Some(value) = value {
         head(text, name, help);
-        series(text, name, &labels(&[]), value);
+        series(text, name, &Labels::default(), value);
     }
 }
 

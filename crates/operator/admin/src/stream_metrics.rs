@@ -8,9 +8,8 @@ use std::sync::Arc;
 use broker::operator::Operator;
 use cluster::proto::{Election, IntegrationState, NodeStreams, PartitionFacts, Stream};
 use cluster::{Comparison, NodeId};
-use metrics_exporter_prometheus::LabelSet;
 
-use crate::exposition::{head, labels, sample, series};
+use crate::exposition::{Labels, head, labels, sample, series};
 
 /// Members of one group that get a series of their own on this node.
 const MEMBERS_MAX: usize = 32;
@@ -122,7 +121,7 @@ fn render(
     sample(text, "flotilla_stream_disk_limit_bytes", help, limit);
 
     let partitions = led_partitions(streams, local, now_ms);
-    let labels: Vec<LabelSet> = partitions.iter().map(Partition::labels).collect();
+    let labels: Vec<Labels> = partitions.iter().map(Partition::labels).collect();
     for family in &FAMILIES {
         head(text, family.name, family.help);
         for (partition, labels) in partitions.iter().zip(&labels) {
@@ -264,7 +263,7 @@ fn members<'a>(group: &[Partition<'a>]) -> Vec<(&'a str, u64)> {
 }
 
 impl Partition<'_> {
-    fn labels(&self) -> LabelSet {
+    fn labels(&self) -> Labels {
         let kind = if self.stream.is_group() { "group" } else { "stream" };
         let index = self.index.to_string();
         labels(&[
