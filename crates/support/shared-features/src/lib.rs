@@ -8,4 +8,6 @@
 //! `tests/tidy` names each feature that is missing from `Cargo.toml`.
 
 // Cargo would otherwise report these as unused.
-use {axum as _, base64 as _, md5 as _, num_traits as _, regex_automata as _, tokio_stream as _};
+use {
+    axum as _, base64 as _, md5 as _, num_traits as _, regex_automata as _, tokio_stream as _, zerocopy as _,
+};
