@@ -111,8 +111,8 @@ fn work_dir() -> PathBuf {
     step::target_dir().join("fuzz")
 }
 
-/// Builds the targets. A short run is mostly build time, so `broker` is then not optimized,
-/// although that slows its targets down.
+/// Builds the targets. A short run is mostly build time, so it is not optimized, although that slows
+/// the targets down.
 fn build(seconds: u64) -> Result<()> {
     let mut command = cargo();
     command.args(["build", "--workspace", "--locked", "--features", "fuzz/libfuzzer"]);
@@ -120,7 +120,9 @@ fn build(seconds: u64) -> Result<()> {
         command.args(["--example", &format!("fuzz_{name}")]);
     }
     if seconds > SHORT_SECONDS {
-        command.arg("--config=profile.dev.package.broker.opt-level=1");
+        command
+            .arg("--config")
+            .arg(step::root().join(".cargo/optimized.toml"));
     }
     // Named by its path, because a build of the workspace may have replaced this program's file
     // since it started.

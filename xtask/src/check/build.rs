@@ -7,9 +7,6 @@ use super::plan;
 use super::targets::{self, Target};
 use crate::step::{self, cargo};
 
-/// The crates that only tests beyond `cargo test` need optimized.
-const LARGE_CRATES: [&str; 2] = ["broker", "cluster"];
-
 /// Builds and lists the tests whose full names contain one of `names`.
 pub(crate) fn named(names: &[&str], features: &[&str]) -> Result<Build> {
     let contains = |test: &str, name: &str| plan::matches(&format!("*{name}"), test);
@@ -70,19 +67,14 @@ fn build_options(targets: &[Target], features: &[&str]) -> Vec<String> {
     options
 }
 
-/// The options of Cargo that also optimize the large crates.
+/// The options of Cargo that optimize the path of a message.
 pub(crate) fn optimized_options() -> Vec<String> {
-    let mut options = vec!["--locked".to_owned()];
-    if std::env::var_os("CI").is_some() {
-        options.push(format!(
-            "--config={}",
-            step::root().join(".ci/profile.toml").display()
-        ));
-    } else {
-        let optimized = |name| format!("--config=profile.dev.package.{name}.opt-level=1");
-        options.extend(LARGE_CRATES.map(optimized));
-    }
-    options
+    let file = match std::env::var_os("CI") {
+        Some(_) => ".ci/profile.toml",
+        None => ".cargo/optimized.toml",
+    };
+    let settings = format!("--config={}", step::root().join(file).display());
+    vec!["--locked".to_owned(), settings]
 }
 
 /// The arguments that select these targets, for each call of Cargo. Libraries need a call of their
