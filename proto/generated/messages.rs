@@ -1641,7 +1641,7 @@ pub mod shard_command {
         #[prost(message, tag = "30")]
         CancelDeliveries(super::CancelDeliveries),
         #[prost(message, tag = "31")]
-        ReleaseHeld(super::ReleaseHeld),
+        WakeDormant(super::WakeDormant),
     }
 }
 /// Removes messages from queues, unless they may have been sent.
@@ -2271,16 +2271,16 @@ pub struct RestoreSession {
     pub drop_oldest: bool,
     #[prost(message, repeated, tag = "12")]
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
-    /// Its expiry does not run, and its will is not due, before `ReleaseHeld`.
+    /// Its expiry does not run, and its will is not due, before `WakeDormant`.
     #[prost(bool, tag = "13")]
-    pub is_held: bool,
-    /// Needs `is_held`.
+    pub is_dormant: bool,
+    /// Needs `is_dormant`.
     #[prost(message, optional, boxed, tag = "14")]
     pub will: ::core::option::Option<::prost::alloc::boxed::Box<Will>>,
 }
 /// Starts the expiry and the wills of some held sessions. Repeat it until none is left.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReleaseHeld {
+pub struct WakeDormant {
     /// As in `Continuity`.
     #[prost(uint32, optional, tag = "1")]
     pub will_wait_s: ::core::option::Option<u32>,

@@ -451,9 +451,9 @@ fn describe(world: &World) -> String {
     {
         let status = cluster.ops().status();
         text += &format!(
-            "\nnode {node}: ready {}, hold {:?}, meta leader {:?} of {:?}",
+            "\nnode {node}: ready {}, blocker {:?}, meta leader {:?} of {:?}",
             world.is_ready(node),
-            status.hold,
+            status.blocker,
             status.meta_leader.as_ref().map(number),
             numbers(&status.meta_voters),
         );

@@ -61,17 +61,17 @@ impl Inlet<'_> {
 
     /// Has the messages behind a failed one repeated too, so that the newest comes last.
     fn keep_order(&self, batch: &[Arc<Message>], outcomes: &mut [Outcome]) {
-        let mut held_keys = BTreeSet::new();
+        let mut busy_keys = BTreeSet::new();
         for (message, outcome) in batch.iter().zip(outcomes) {
             let keys = [order_key(message, self.order_by), message.record.topic_key];
-            if keys.iter().any(|key| held_keys.contains(key)) {
+            if keys.iter().any(|key| busy_keys.contains(key)) {
                 *outcome = Outcome::Untried;
-                held_keys.extend(keys);
+                busy_keys.extend(keys);
             } else if outcome
                 .failure()
                 .is_some_and(|failure| failure.kind == Kind::Busy)
             {
-                held_keys.extend(keys);
+                busy_keys.extend(keys);
             }
         }
     }

@@ -63,7 +63,7 @@ struct Entry {
 
 /// The order keys of messages that later ones have to wait for.
 #[derive(Default)]
-struct HeldKeys(HashSet<u32>);
+struct BusyKeys(HashSet<u32>);
 
 #[derive(Default)]
 struct TrackState {
@@ -253,9 +253,9 @@ impl BatchScheduler {
 
     /// The place, order key and state of each retry that is due and is the first of its key.
     fn due_retries(&self, now: Instant) -> impl Iterator<Item = (usize, u32, &RetryState)> {
-        let mut earlier = HeldKeys::default();
+        let mut earlier = BusyKeys::default();
         self.entries.iter().enumerate().filter_map(move |(place, entry)| {
-            let is_head = !earlier.holds(entry);
+            let is_head = !earlier.has_key_of(entry);
             earlier.add(entry);
             let retry = self.retry_of(entry)?;
             (is_head && retry.due <= now).then_some((place, entry.key, retry))
@@ -291,14 +291,14 @@ impl BatchScheduler {
         count_max: usize,
         is_wanted: impl Fn(usize, &Entry) -> bool,
     ) -> Vec<usize> {
-        let mut held = HeldKeys::default();
+        let mut busy = BusyKeys::default();
         let entries = self.entries.iter().enumerate();
         let free = entries
             .filter(|(_, entry)| has_tenant(entry.message.tenant))
             .filter(|(place, entry)| {
-                let is_free = !entry.is_in_flight && !held.holds(entry) && is_wanted(*place, entry);
+                let is_free = !entry.is_in_flight && !busy.has_key_of(entry) && is_wanted(*place, entry);
                 if !is_free {
-                    held.add(entry);
+                    busy.add(entry);
                 }
                 is_free
             });
@@ -318,13 +318,13 @@ impl BatchScheduler {
     }
 }
 
-impl HeldKeys {
+impl BusyKeys {
     fn add(&mut self, entry: &Entry) {
         self.0.insert(entry.key);
         self.0.extend(entry.retained_topic_key);
     }
 
-    fn holds(&self, entry: &Entry) -> bool {
+    fn has_key_of(&self, entry: &Entry) -> bool {
         self.0.contains(&entry.key) || entry.retained_topic_key.is_some_and(|key| self.0.contains(&key))
     }
 }

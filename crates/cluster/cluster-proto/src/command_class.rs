@@ -80,7 +80,7 @@ impl Command {
             | Self::NodeDown(_)
             | Self::Announce(_)
             | Self::RestoreSession(_)
-            | Self::ReleaseHeld(_)
+            | Self::WakeDormant(_)
             | Self::RewindSource(_)
             | Self::QueueRetained(_)
             | Self::TrackRetained(_)

@@ -1,7 +1,8 @@
 //! Everything that nodes say to each other or keep, in the bytes of the version that introduced it:
-//! later versions read the same in them, and write them unchanged. So a field is never renamed or
-//! numbered anew, and a stored one is never removed. A field that is only sent may go, with its lines,
-//! once the last release does not depend on it. Its number is then `reserved`.
+//! later versions read the same in them, and write them unchanged. So a field is never numbered
+//! anew, and a stored one is never removed. A new name changes its lines, but not their bytes. A
+//! field that is only sent may go, with its lines, once the last release does not depend on it. Its
+//! number is then `reserved`.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -292,7 +292,7 @@ fn with_many_nodes() -> Shard {
 fn restored() -> Shard {
     let mut shard = old_shard();
     shard.apply(Command::RestoreSession(RestoreSession {
-        is_held: false,
+        is_dormant: false,
         will: None,
         streams: Vec::new(),
         backup: 0xbac0,

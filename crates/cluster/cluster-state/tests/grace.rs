@@ -3,7 +3,7 @@
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Connect, DiscardWill, Disconnect, EndSession, NodeDown, ReleaseHeld, RestoreSession, Will,
+    Connect, DiscardWill, Disconnect, EndSession, NodeDown, RestoreSession, WakeDormant, Will,
 };
 use cluster_state::Effect;
 
@@ -179,14 +179,14 @@ fn released(session_expiry_s: u32, will_wait_s: Option<u32>) -> Shard {
         user: "anna".into(),
         session_expiry_s,
         expires_in_s: session_expiry_s,
-        is_held: true,
+        is_dormant: true,
         will: Some(Box::new(will("gone", 0))),
         ..RestoreSession::default()
     }));
     assert!(published_at(&mut shard).is_empty());
-    assert!(shard.state.has_held_sessions() && shard.state.totals().sessions == 1);
-    shard.apply(Command::ReleaseHeld(ReleaseHeld { will_wait_s }));
-    assert!(!shard.state.has_held_sessions());
+    assert!(shard.state.has_dormant_sessions() && shard.state.totals().sessions == 1);
+    shard.apply(Command::WakeDormant(WakeDormant { will_wait_s }));
+    assert!(!shard.state.has_dormant_sessions());
     shard
 }
 

@@ -232,7 +232,7 @@ fn restore() -> impl Strategy<Value = Command> {
             )| {
                 let (queue_messages_max, queue_bytes_max, drop_oldest) = limits;
                 Command::RestoreSession(RestoreSession {
-                    is_held: next_sequence % 2 == 0,
+                    is_dormant: next_sequence % 2 == 0,
                     will: (next_sequence % 4 == 0).then(Box::default),
                     streams: Vec::new(),
                     backup,
@@ -289,7 +289,7 @@ fn restore() -> impl Strategy<Value = Command> {
             },
         );
     let release = prop::option::of(0..20u32)
-        .prop_map(|will_wait_s| Command::ReleaseHeld(cluster_proto::ReleaseHeld { will_wait_s }));
+        .prop_map(|will_wait_s| Command::WakeDormant(cluster_proto::WakeDormant { will_wait_s }));
     prop_oneof![4 => session, 4 => message, 1 => release]
 }
 

@@ -60,7 +60,7 @@ pub use cluster_state::{
     SettingDifference, is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;
-pub use membership::{Hold, is_surplus_pod};
+pub use membership::{Blocker, is_surplus_pod};
 pub use node::Cluster;
 pub use ops::{
     Census, ChosenCopy, ClusterRefusals, Comparison, DiskAge, Gathered, KeyDifference, LeaveState,

@@ -6,13 +6,13 @@
 //! *retired*.
 
 mod actions;
+mod blocker;
 mod clocks;
 mod drain;
 mod formation;
 mod grants;
 mod greetings;
 mod heartbeats;
-mod hold;
 pub(crate) mod other_cluster;
 mod outdated;
 mod planned_size;
@@ -36,9 +36,9 @@ use crate::meta::MetaGroup;
 use crate::routes::Routes;
 use crate::shard::Shards;
 
+pub use blocker::Blocker;
 pub(crate) use drain::Draining;
 pub(crate) use heartbeats::Heartbeats;
-pub use hold::Hold;
 pub(crate) use other_cluster::OtherCluster;
 pub use planned_size::is_surplus_pod;
 pub(crate) use planned_size::ordinal;

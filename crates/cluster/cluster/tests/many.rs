@@ -650,9 +650,10 @@ async fn no_cluster_is_founded_until_an_outdated_seed_is_upgraded() {
         .await
         .unwrap();
     let is_named = |node: &common::Node| {
-        let hold = node.cluster.hold();
-        hold.is_some_and(|hold| {
-            hold.reason()
+        let blocker = node.cluster.blocker();
+        blocker.is_some_and(|blocker| {
+            blocker
+                .reason()
                 .starts_with("node-3 runs a version of Flotilla that is too old")
         })
     };
@@ -664,6 +665,6 @@ async fn no_cluster_is_founded_until_an_outdated_seed_is_upgraded() {
     let upgraded = fleet.start_in(3, old.dir).await;
     for node in nodes.iter().chain([&upgraded]) {
         ready(&node.cluster).await;
-        assert_eq!(node.cluster.hold(), None);
+        assert_eq!(node.cluster.blocker(), None);
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use api::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
 use cluster::proto::CertificateNotice;
-use cluster::{Comparison, GroupLimit, Hold, SettingDifference};
+use cluster::{Blocker, Comparison, GroupLimit, SettingDifference};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::node::MemberNames;
@@ -123,20 +123,20 @@ pub(crate) fn of_comparison(
 
 /// Alarms about other nodes that contradict this node's data directory, and about settings that
 /// differ between nodes.
-pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDifference]) -> Vec<Alarm> {
-    let hold = hold.map(|hold| {
-        let (name, title) = match hold {
-            Hold::OtherCluster(_) => (
+pub(crate) fn of_disagreements(blocker: Option<Blocker>, differences: &[SettingDifference]) -> Vec<Alarm> {
+    let blocker = blocker.map(|blocker| {
+        let (name, title) = match blocker {
+            Blocker::OtherCluster(_) => (
                 "other_cluster",
                 "Another cluster has a member in this node's place",
             ),
-            Hold::OlderCopy(_) => ("older_volume", "This node runs on an older copy of its data"),
-            Hold::Upgrade(_) => (
+            Blocker::OlderCopy(_) => ("older_volume", "This node runs on an older copy of its data"),
+            Blocker::Upgrade(_) => (
                 "unfinished_upgrade",
                 "This node waits for the upgrade of a member",
             ),
         };
-        let text = format!("It serves no clients: {}.", hold.reason());
+        let text = format!("It serves no clients: {}.", blocker.reason());
         alarm(
             Severity::Critical,
             name,
@@ -146,7 +146,7 @@ pub(crate) fn of_disagreements(hold: Option<Hold>, differences: &[SettingDiffere
         )
     });
     let settings = settings_alarm(differences).map(|alarm| linked(alarm, "settings", ""));
-    hold.into_iter().chain(settings).collect()
+    blocker.into_iter().chain(settings).collect()
 }
 
 /// Alarms about the certificates, authorities and revocation lists of a member.

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 type Check = Box<dyn Fn() -> bool + Send + Sync>;
-type HoldCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
+type BlockerCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 type LoadCheck = Box<dyn Fn() -> u8 + Send + Sync>;
 
 /// Overload level from which new connections are refused.
@@ -18,7 +18,7 @@ pub struct Health {
     overload_check: OnceLock<LoadCheck>,
     drain_check: OnceLock<Check>,
     closed_check: OnceLock<Check>,
-    hold_check: OnceLock<HoldCheck>,
+    blocker_check: OnceLock<BlockerCheck>,
     was_ready: AtomicBool,
     stopping: AtomicBool,
 }
@@ -69,8 +69,8 @@ impl Health {
 
     /// Sets the function that explains why the node is kept from serving. Further calls have no
     /// effect.
-    pub fn set_hold_check(&self, reason: impl Fn() -> Option<String> + Send + Sync + 'static) {
-        drop(self.hold_check.set(Box::new(reason)));
+    pub fn set_blocker_check(&self, reason: impl Fn() -> Option<String> + Send + Sync + 'static) {
+        drop(self.blocker_check.set(Box::new(reason)));
     }
 
     /// Marks the process as stopping. It is not ready from now on, so that load balancers choose
@@ -117,12 +117,12 @@ impl Health {
                 ("not-draining", !draining),
                 ("not-stopping", !stopping),
             ],
-            note: self.hold().or_else(|| self.overload()),
+            note: self.blocker().or_else(|| self.overload()),
         }
     }
 
-    fn hold(&self) -> Option<String> {
-        self.hold_check.get()?()
+    fn blocker(&self) -> Option<String> {
+        self.blocker_check.get()?()
     }
 
     /// A note about overload. The node stays ready while it refuses new connections: otherwise,

@@ -370,12 +370,12 @@ fn set_health_checks(health: &Health, broker: &SharedBroker, integrations: &Arc<
     let watched = broker.clone();
     health.set_overload_check(move || watched.with(Broker::overload_level).unwrap_or(0));
     let watched = broker.clone();
-    health.set_hold_check(move || {
+    health.set_blocker_check(move || {
         let cluster = watched.with(Broker::cluster)?;
         if cluster.waits_for_disk() {
             return Some("no space is left on the disk: check its free bytes, inodes and quotas".to_owned());
         }
-        Some(cluster.hold()?.reason().to_owned())
+        Some(cluster.blocker()?.reason().to_owned())
     });
     let watched = broker.clone();
     health.set_closed_check(move || watched.with(|broker| broker.cluster().awaits_restore()) == Some(true));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::{Cluster, Hold};
+use cluster::{Blocker, Cluster};
 use rand::RngExt;
 use tokio::time::sleep;
 
@@ -50,8 +50,9 @@ impl Operator {
         self.world.configure(node, |setup| setup.is_installed = false);
         wait_until("it has founded a cluster", PATIENCE, || self.world.is_ready(node)).await?;
         self.world.fault(Fault::Heal);
-        let yields =
-            || !self.world.is_ready(node) && matches!(self.status(node).hold, Some(Hold::OtherCluster(_)));
+        let yields = || {
+            !self.world.is_ready(node) && matches!(self.status(node).blocker, Some(Blocker::OtherCluster(_)))
+        };
         wait_until("the second cluster stops serving", PATIENCE, yields).await?;
         self.world.configure(node, |setup| setup.is_installed = true);
         self.inject(&[node], Fault::Crash).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use cluster::{Hold, RecoverError};
+use cluster::{Blocker, RecoverError};
 use rand::RngExt;
 use tokio::time::sleep;
 
@@ -55,7 +55,7 @@ impl Operator {
         self.inject(&first, Fault::RestoreDisk).await;
         self.inject(&first, Fault::Restart).await;
         let refuses = |node: &usize| {
-            !self.world.is_ready(*node) && matches!(self.status(*node).hold, Some(Hold::OlderCopy(_)))
+            !self.world.is_ready(*node) && matches!(self.status(*node).blocker, Some(Blocker::OlderCopy(_)))
         };
         let mut has_served = false;
         wait_until("the old volume is refused", PATIENCE, || {
@@ -97,7 +97,7 @@ impl Operator {
             nodes.iter().all(|node| !self.world.is_ready(*node)),
             "volumes of different moments serve clients"
         );
-        let is_older = |node: &usize| matches!(self.status(*node).hold, Some(Hold::OlderCopy(_)));
+        let is_older = |node: &usize| matches!(self.status(*node).blocker, Some(Blocker::OlderCopy(_)));
         ensure!(
             older.iter().all(is_older) && !is_older(newest),
             "the way out names the wrong node"

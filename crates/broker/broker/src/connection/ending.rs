@@ -5,7 +5,7 @@
 //! client's packets, within a time limit. `finish` then releases the session and writes the last
 //! packet. Neither the will nor the client's next connection overtakes a drained message.
 //!
-//! A message is *held* while it waits in this connection for earlier messages or for its route.
+//! A message is *pending* while it waits in this connection for earlier messages or for its route.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -218,11 +218,11 @@ impl<S: Stream> Connection<S> {
         let mut deadline = Deadline::despite_stall(Instant::now(), DRAIN_TIMEOUT);
         let mut is_done = false;
         while !state.is_taken_over {
-            let held = self.publishing.held_messages();
+            let pending = self.publishing.pending_messages();
             is_done = self.drain_until(&mut deadline, &mut state).await;
             // A burst that still moves gets more time, unless a will waits for its end. The loop
-            // ends, because it only repeats with fewer held messages than before.
-            if is_done || self.publishing.held_messages() >= held || self.leaves_will(&state.end) {
+            // ends, because it only repeats with fewer pending messages than before.
+            if is_done || self.publishing.pending_messages() >= pending || self.leaves_will(&state.end) {
                 break;
             }
             deadline = Deadline::despite_stall(Instant::now(), DRAIN_TIMEOUT);
@@ -351,7 +351,7 @@ impl<S: Stream> Connection<S> {
     fn drain_turn(&mut self, cx: &mut Context<'_>, state: &mut DrainState) -> Result<bool, End> {
         let mut progress = self.poll_operation(cx)?;
         progress |= self.poll_answers(cx, &mut state.is_taken_over)?;
-        progress |= self.publishing.poll_held(&mut self.client, cx)?;
+        progress |= self.publishing.poll_pending(&mut self.client, cx)?;
         progress |= self.socket.poll_upload(cx, self.publishing.is_routed());
         if state.reads && self.poll_input(cx)? {
             return Ok(true);

@@ -208,7 +208,7 @@ impl<S: Stream> Connection<S> {
                 Err(End::Closed(Close::TakenOver)) => return Err(self.handle_remaining_input(cx)),
                 other => other?,
             };
-            progress |= self.publishing.poll_held(&mut self.client, cx)?;
+            progress |= self.publishing.poll_pending(&mut self.client, cx)?;
             let subscriptions = &mut self.attachment.subscriptions;
             progress |= self
                 .delivering

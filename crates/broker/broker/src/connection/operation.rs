@@ -12,7 +12,7 @@ use mqtt_session::Action;
 
 use super::Client;
 use super::on_behalf::OnBehalf;
-use super::publishing::{AskedPublish, HeldPublish};
+use super::publishing::{AskedPublish, PendingPublish};
 use super::subscribing::Step;
 use crate::auth::Judgement;
 use crate::limits::decision::NotStored;
@@ -29,7 +29,7 @@ pub(super) enum Answer {
     /// Earlier publishes are complete: handle the action that waited for them.
     CaughtUp(Box<Action>),
     /// A message has waited for room, or for other nodes to count what its quotas depend on.
-    Prepared(Box<HeldPublish>, Result<(), NotStored>),
+    Prepared(Box<PendingPublish>, Result<(), NotStored>),
     /// The login service has answered about a PUBLISH.
     Decided(Box<AskedPublish>),
     /// A renewed token was checked, or could not be.

@@ -10,7 +10,7 @@ use mqtt_codec::Packet;
 use mqtt_session::Action;
 use tokio::time::Instant;
 
-use super::publishing::{HeldPublish, fail, refuse_alias};
+use super::publishing::{PendingPublish, fail, refuse_alias};
 use super::{Answer, Connection, End, Stream};
 use crate::limits::decision::Fault;
 use crate::net::arrivals;
@@ -233,7 +233,7 @@ impl<S: Stream> Connection<S> {
             } => self.publishing.publish(
                 client,
                 &mut self.operation,
-                HeldPublish::new(publication, qos, retain, packet_id),
+                PendingPublish::new(publication, qos, retain, packet_id),
             )?,
             Action::UnknownAlias(packet_id) => refuse_alias(client, packet_id),
             Action::Overrun(packet_id) => fail(client, Some(packet_id), "", Fault::Congested)?,

@@ -36,7 +36,7 @@ pub(crate) struct QueueMemory {
 
 /// The memory that one queue has reserved in its tenant's part. It is released on drop.
 #[derive(Debug)]
-pub(crate) struct HeldMemory {
+pub(crate) struct QueueReservation {
     memory: Arc<QueueMemory>,
     reserved: Reservation,
 }
@@ -96,17 +96,17 @@ impl QueueMemory {
     }
 
     /// A new holder in a tenant's part.
-    pub(crate) fn holder(self: &Arc<Self>, tenant: &str) -> HeldMemory {
+    pub(crate) fn holder(self: &Arc<Self>, tenant: &str) -> QueueReservation {
         let mut tenants = self.tenants.lock();
         let part = tenants.entry(tenant.into()).or_insert_with(|| self.pool().part());
-        HeldMemory {
+        QueueReservation {
             memory: Arc::clone(self),
             reserved: part.take(0),
         }
     }
 }
 
-impl HeldMemory {
+impl QueueReservation {
     /// A holder without a limit, for tests.
     #[cfg(test)]
     pub(crate) fn unlimited() -> Self {

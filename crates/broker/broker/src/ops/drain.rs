@@ -230,12 +230,12 @@ pub(crate) async fn to_stop(node: &Node) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::queue_memory::HeldMemory;
+    use crate::limits::queue_memory::QueueReservation;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     fn disconnector(clients: u64, connections_per_second: u32, within: Option<Duration>) -> Disconnector {
-        let memory = HeldMemory::unlimited();
+        let memory = QueueReservation::unlimited();
         let mailbox = |id| Mailbox::new(id, "c".into(), 100, 100, &memory);
         let request = Request {
             number: 1,

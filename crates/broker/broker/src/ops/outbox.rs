@@ -264,7 +264,7 @@ impl OutboxSender<'_> {
         }
         for (keys, result) in sent.into_iter().zip(join_all(parts).await.concat()) {
             match result.reply {
-                Err(Fault::ShardLost) if self.overtaking.has_lost_shards() => self.overtaking.hold(keys),
+                Err(Fault::ShardLost) if self.overtaking.has_lost_shards() => self.overtaking.make_wait(keys),
                 // The shard would refuse the message again.
                 Ok(Decision::Refused) => {}
                 _ if result.is_failed() => return Err(ProposeError::Busy),

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::auth::receive_filter::ReceiveFilter;
 use crate::limits::crowd::Urgency;
 use crate::limits::decision::Reply;
-use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+use crate::limits::queue_memory::{LARGE_BYTES, QueueReservation};
 use crate::routing::proposal::Untaken;
 
 pub(crate) use batch::{Arrival, BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
@@ -151,7 +151,7 @@ impl Event {
     }
 
     /// Replaces the event's batch by its compact copy.
-    fn compact(&mut self, memory: &HeldMemory) {
+    fn compact(&mut self, memory: &QueueReservation) {
         if let Event::Deliver { batch, .. } = self
             && !batch.is_compact()
         {
@@ -193,7 +193,7 @@ struct MailboxState {
     events: Vec<Event>,
     bytes: EventBytes,
     /// Memory that counts towards the node's queue memory while the receiver is slow.
-    held: HeldMemory,
+    reservation: QueueReservation,
     /// The receiver's socket has no room for more messages.
     is_stuck: bool,
     /// `events` may have an answer. This spares a search among many messages.
@@ -217,16 +217,18 @@ impl MailboxState {
         self.bytes.add(event.bytes());
         self.events.push(event);
         if is_slow {
-            self.held.set(self.bytes.own);
+            self.reservation.set(self.bytes.own);
         }
     }
 
     /// Treats the receiver as slow until it takes its events, and counts their memory from now on.
     fn note_stuck(&mut self) {
         if !std::mem::replace(&mut self.is_stuck, true) {
-            self.events.iter_mut().for_each(|event| event.compact(&self.held));
+            self.events
+                .iter_mut()
+                .for_each(|event| event.compact(&self.reservation));
         }
-        self.held.set(self.bytes.own);
+        self.reservation.set(self.bytes.own);
     }
 }
 
@@ -261,7 +263,7 @@ impl Mailbox {
         client: ByteString,
         live_bytes_max: usize,
         queue_bytes_max: usize,
-        memory: &HeldMemory,
+        memory: &QueueReservation,
     ) -> Arc<Self> {
         Arc::new(Self {
             id,
@@ -275,7 +277,7 @@ impl Mailbox {
             inner: Mutex::new(MailboxState {
                 events: Vec::new(),
                 bytes: EventBytes::default(),
-                held: memory.another(),
+                reservation: memory.another(),
                 is_stuck: false,
                 has_answers: false,
                 flags: Flags::default(),
@@ -300,7 +302,7 @@ impl Mailbox {
             return false;
         }
         let batch = Arc::clone(if is_counted {
-            batch.compact(&inner.held)
+            batch.compact(&inner.reservation)
         } else {
             batch
         });
@@ -346,12 +348,12 @@ impl Mailbox {
         let is_within = inner.bytes.all == 0 || waiting <= bound;
         !inner.ended
             && is_within
-            && (!is_counted || inner.held.has_room(waiting, qos, self.caused_shortage()))
+            && (!is_counted || inner.reservation.has_room(waiting, qos, self.caused_shortage()))
     }
 
     /// Returns a new, empty reservation in the queue memory of the client's tenant.
-    pub(crate) fn memory(&self) -> HeldMemory {
-        self.inner.lock().held.another()
+    pub(crate) fn memory(&self) -> QueueReservation {
+        self.inner.lock().reservation.another()
     }
 
     pub(crate) fn is_behind(&self) -> bool {
@@ -419,7 +421,7 @@ impl Mailbox {
         for event in &inner.events {
             waiting[usize::from(event.is_acknowledged())] += event.bytes().all as u64;
         }
-        (waiting, Arc::clone(inner.held.part()))
+        (waiting, Arc::clone(inner.reservation.part()))
     }
 
     pub(crate) fn has_messages(&self) -> bool {
@@ -448,7 +450,7 @@ impl Mailbox {
         let taken: Vec<Event> = inner.events.extract_if(.., |event| goes(event)).collect();
         inner.bytes.subtract(&taken);
         inner.events.shrink_to_fit();
-        inner.held.set(inner.bytes.own);
+        inner.reservation.set(inner.bytes.own);
         taken
     }
 
@@ -546,7 +548,7 @@ impl Mailbox {
             std::mem::swap(&mut inner.events, events);
             inner.bytes = EventBytes::default();
             inner.is_stuck = false;
-            inner.held.set(0);
+            inner.reservation.set(0);
         }
         let flags = Flags {
             queue_grew: std::mem::take(&mut inner.flags.queue_grew),
@@ -580,7 +582,7 @@ impl Mailbox {
     pub(crate) fn put_back(&self, events: impl Iterator<Item = Event>) {
         let inner = &mut *self.inner.lock();
         let counted = events.map(|mut event| {
-            event.compact(&inner.held);
+            event.compact(&inner.reservation);
             inner.bytes.add(event.bytes());
             event
         });
@@ -610,7 +612,7 @@ impl Mailbox {
     pub(crate) fn drain(&self) -> Vec<Event> {
         let mut inner = self.inner.lock();
         inner.ended = true;
-        inner.held.set(0);
+        inner.reservation.set(0);
         std::mem::take(&mut inner.events)
     }
 }

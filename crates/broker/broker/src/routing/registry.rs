@@ -362,14 +362,14 @@ mod tests {
     use cluster::Ending;
 
     use super::*;
-    use crate::limits::queue_memory::HeldMemory;
+    use crate::limits::queue_memory::QueueReservation;
     use crate::observe::traffic::Flow;
 
     fn connected(epoch: Epoch) -> Connected {
         Connected {
             epoch,
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
-            mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &HeldMemory::unlimited()),
+            mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &QueueReservation::unlimited()),
             ended: Ending::new().1,
             facts: Arc::new(ConnectionInfo {
                 certificate_end: CertificateEnd::NEVER,

@@ -454,7 +454,7 @@ mod tests {
     use std::sync::LazyLock;
 
     use super::*;
-    use crate::limits::queue_memory::HeldMemory;
+    use crate::limits::queue_memory::QueueReservation;
 
     const THIS: u64 = 1;
     const OTHER: u64 = 2;
@@ -462,7 +462,7 @@ mod tests {
 
     fn here(client: &str, id: u64, shard: Option<ShardId>) -> LocalMember {
         LocalMember {
-            mailbox: Mailbox::new(id, client.into(), 100, 100, &HeldMemory::unlimited()),
+            mailbox: Mailbox::new(id, client.into(), 100, 100, &QueueReservation::unlimited()),
             grant: Arc::new(DeliveryOptions {
                 qos: QoS::AtLeastOnce,
                 no_local: false,

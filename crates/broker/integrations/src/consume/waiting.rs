@@ -66,17 +66,17 @@ impl Waiting {
         if tried.is_empty() {
             return None;
         }
-        let mut held_topics = BTreeSet::new();
+        let mut busy_topics = BTreeSet::new();
         let records = self.records.iter_mut().filter(|open| !open.is_done);
         for (open, rows) in records.zip(tried) {
-            open.settle(health, rows, &mut held_topics);
+            open.settle(health, rows, &mut busy_topics);
         }
         let mut finished = None;
         while let Some(open) = self.records.pop_front_if(|open| open.is_done) {
             finished = Some(open.record);
             self.backoff = Backoff::default();
         }
-        if held_topics.is_empty() {
+        if busy_topics.is_empty() {
             self.window = self.window.map(|count| count.saturating_mul(2));
         } else {
             self.window = Some(1);
@@ -87,20 +87,20 @@ impl Waiting {
 }
 
 impl OpenRecord {
-    /// `held_topics` are those of the earlier messages that will be repeated.
-    fn settle(&mut self, health: &Health, rows: Vec<Row>, held_topics: &mut BTreeSet<String>) {
+    /// `busy_topics` are those of the earlier messages that will be repeated.
+    fn settle(&mut self, health: &Health, rows: Vec<Row>, busy_topics: &mut BTreeSet<String>) {
         self.is_done = true;
         for Row { index, topic, fate } in rows {
             match fate {
                 Fate::Waits(reason) => {
-                    if held_topics.is_empty() {
+                    if busy_topics.is_empty() {
                         let text = format!("cannot publish a record yet: {reason} ({})", self.record);
                         health.fail(Source::Inbound, &Arc::new(Failure::new(Kind::Unavailable, text)));
                     }
-                    held_topics.insert(topic);
+                    busy_topics.insert(topic);
                     self.is_done = false;
                 }
-                Fate::Published if held_topics.contains(&topic) => self.is_done = false,
+                Fate::Published if busy_topics.contains(&topic) => self.is_done = false,
                 fate => {
                     self.settled_rows.insert(index);
                     if fate != Fate::Published || self.fate.is_none() {

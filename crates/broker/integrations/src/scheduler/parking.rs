@@ -21,7 +21,7 @@ use cluster::Offsets;
 use hash_maps::HashSet;
 use tokio::time::Instant;
 
-use super::{BatchScheduler, Entry, HeldKeys};
+use super::{BatchScheduler, BusyKeys, Entry};
 use crate::attempt::Track;
 use crate::failure::Kind;
 
@@ -38,7 +38,7 @@ const TRACKED_MAX: usize = 20_000;
 pub(super) struct Parking {
     offsets: Offsets,
     /// The order keys of the parked messages.
-    keys: HeldKeys,
+    keys: BusyKeys,
     /// The keys that parked messages wait for. Parking ends when one has no message left in memory.
     blocking_keys: HashSet<u32>,
     /// The number of stuck messages in memory, as of the last `make_room`.
@@ -53,7 +53,7 @@ fn fills_budget(messages: usize, bytes: usize) -> bool {
 impl Parking {
     /// Parks a new message if its key has parked messages, and returns true if it did.
     pub(super) fn park_if_behind(&mut self, entry: &Entry) -> bool {
-        let follows = self.keys.holds(entry);
+        let follows = self.keys.has_key_of(entry);
         if follows {
             self.park(entry);
         }
@@ -119,8 +119,8 @@ impl BatchScheduler {
     fn park_stuck(&mut self, now: Instant) {
         self.parking.stuck_messages = 0;
         self.parking.stuck_bytes = 0;
-        let mut stuck = HeldKeys::default();
-        let mut parked = HeldKeys::default();
+        let mut stuck = BusyKeys::default();
+        let mut parked = BusyKeys::default();
         let mut with_successor = HashSet::default();
         // If the whole target fails, nothing counts as stuck: making room would help no other key.
         let is_lasting =
@@ -133,7 +133,7 @@ impl BatchScheduler {
                 .suspects
                 .get(&entry.key)
                 .and_then(|suspect| suspect.streak);
-            if !stuck.holds(entry) && !retry.or(streak).is_some_and(is_lasting) {
+            if !stuck.has_key_of(entry) && !retry.or(streak).is_some_and(is_lasting) {
                 if scheduler.has_slow_tenant(entry, now) {
                     scheduler.parking.stuck_messages += 1;
                     scheduler.parking.stuck_bytes += entry.message.size();
@@ -142,7 +142,7 @@ impl BatchScheduler {
             }
             stuck.add(entry);
             let parking = &mut scheduler.parking;
-            if entry.is_in_flight || !parked.holds(entry) {
+            if entry.is_in_flight || !parked.has_key_of(entry) {
                 // One successor of a failed message stays, to test whether the target works.
                 let is_needed = entry.is_in_flight || retry.is_some() || with_successor.insert(entry.key);
                 if is_needed || !fills_budget(parking.stuck_messages, parking.stuck_bytes) {

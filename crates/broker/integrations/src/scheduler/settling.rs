@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::breaker::Pause;
-use super::{BatchScheduler, Breaker, EVIDENCE_AGE_MAX, Entry, HeldKeys, Overtaking, TrackState};
+use super::{BatchScheduler, Breaker, BusyKeys, EVIDENCE_AGE_MAX, Entry, Overtaking, TrackState};
 use crate::attempt::{Attempt, Track};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
@@ -157,10 +157,10 @@ impl BatchScheduler {
         let Some(pause) = breaker.tenant_pause(now) else {
             return;
         };
-        let mut held = HeldKeys::default();
+        let mut busy = BusyKeys::default();
         for entry in self.entries.iter().filter(|entry| !entry.is_in_flight) {
-            if !held.holds(entry) && breaker.tenant_of(&entry.message) == pause.tenant {
-                held.add(entry);
+            if !busy.has_key_of(entry) && breaker.tenant_of(&entry.message) == pause.tenant {
+                busy.add(entry);
                 let retry = self.failures.entry(entry.message.offset);
                 let retry = retry.or_insert_with(|| RetryState::new(entry, &pause.failure, now));
                 retry.due = retry.due.max(pause.until);
@@ -194,7 +194,7 @@ impl BatchScheduler {
             breaker.slow_down(attempt.ended);
         }
         let mut settled = Settled::default();
-        let mut held = HeldKeys::default();
+        let mut busy = BusyKeys::default();
         let mut results = attempt.results().peekable();
         self.retain(|scheduler, entry| {
             let offset = entry.message.offset;
@@ -204,7 +204,7 @@ impl BatchScheduler {
             entry.is_in_flight = false;
             match outcome {
                 // A message behind a failed one is sent again, so that its last copy is in order.
-                Outcome::Done if !held.holds(entry) => {
+                Outcome::Done if !busy.has_key_of(entry) => {
                     if let Some(suspect) = scheduler.suspects.get_mut(&entry.key) {
                         suspect.streak = None;
                         suspect.is_refused = false;
@@ -219,11 +219,11 @@ impl BatchScheduler {
                         settled.dead_letters.push(retry);
                         return false;
                     }
-                    scheduler.keep(retry, !held.holds(entry), &mut settled);
+                    scheduler.keep(retry, !busy.has_key_of(entry), &mut settled);
                 }
                 _ => {}
             }
-            held.add(entry);
+            busy.add(entry);
             true
         });
         self.tracks[attempt.batch.track as usize].end(attempt, &settled);

@@ -109,7 +109,7 @@ impl ShardState {
             // Sessions match in a different order on each replica, so receipts are collected and
             // sorted. That began with cluster protocol 6, which `allows_window` implies. Even an
             // untracked message can cause receipts, by displacing tracked ones.
-            self.held_receipts = command.allows_window.then(Vec::new);
+            self.unsorted_receipts = command.allows_window.then(Vec::new);
             let counts = self.deliver(context, publication, &matches, options, effects);
             self.release_receipts(effects);
             counts

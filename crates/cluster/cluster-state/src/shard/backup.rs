@@ -15,7 +15,7 @@ use cluster_proto::{
 use super::answer::appended;
 use super::connect::after;
 use super::deadlines::Due;
-use super::held::{HELD_MS, released};
+use super::dormant::{DORMANT_MS, if_woken};
 use super::messages::{is_past, size_of};
 use super::queue::{DeliveryOptions, Queue};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
@@ -80,7 +80,7 @@ impl ShardState {
             let subscriptions = session.subscriptions.iter();
             return Some(SessionCopy {
                 session_expiry_s: session.expiry_s,
-                expires_at_ms: session.expires_at_ms.map(|at_ms| released(at_ms, now_ms)),
+                expires_at_ms: session.expires_at_ms.map(|at_ms| if_woken(at_ms, now_ms)),
                 subscriptions: subscriptions
                     .map(|(filter, options)| options.with_filter(filter))
                     .collect(),
@@ -145,7 +145,7 @@ impl ShardState {
                 return self.subscribed(context, id, &subscriptions, vec![true]);
             }
             let expired = self.sessions.get(id);
-            if command.is_held || expired.is_some_and(|session| session.is_alive(context.now_ms)) {
+            if command.is_dormant || expired.is_some_and(|session| session.is_alive(context.now_ms)) {
                 return answer::rejected(Reason::SessionExists);
             }
             self.cut_grace_short(id);
@@ -153,7 +153,11 @@ impl ShardState {
         }
         self.last_epoch += 1;
         let expires = !matches!(command.session_expiry_s, 0 | NEVER_S);
-        let start_ms = if command.is_held { HELD_MS } else { context.now_ms };
+        let start_ms = if command.is_dormant {
+            DORMANT_MS
+        } else {
+            context.now_ms
+        };
         let expires_at_ms = expires.then(|| after(start_ms, command.expires_in_s));
         let session = StoredSession {
             owner: backup_owner(*backup, self.last_epoch),
@@ -185,12 +189,13 @@ impl ShardState {
         self.subscribed(context, id, &subscriptions, vec![false])
     }
 
-    /// Stores a held will. It gets a grace, so that it outlasts its session and ends with a return.
+    /// Stores the will of a dormant session. It gets a grace, so that it outlasts its session and
+    /// ends with a return.
     fn restore_will(&mut self, id: SessionId, will: Will) {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };
-        session.will_due_ms = Some(after(HELD_MS, will.delay_s.min(session.expiry_s)));
+        session.will_due_ms = Some(after(DORMANT_MS, will.delay_s.min(session.expiry_s)));
         self.deadlines.set(session.will_due_ms, Due::Will, client);
         self.sessions.replace_will(id, Some(Will { grace_s: 1, ..will }));
     }
@@ -313,7 +318,7 @@ fn is_valid(command: &RestoreSession) -> bool {
     let numbers_fit = command.sent_before <= command.next_sequence && command.next_sequence <= SEQUENCE_MAX;
     let is_persistent = command.session_expiry_s != 0;
     let content_fits = match command.will {
-        Some(_) => command.is_held && (is_persistent || command.subscriptions.is_empty()),
+        Some(_) => command.is_dormant && (is_persistent || command.subscriptions.is_empty()),
         None => is_persistent,
     };
     name_fits && numbers_fit && content_fits && command.backup != 0

@@ -106,7 +106,7 @@ impl ShardState {
             // A restore rebuilds these.
             filters: _, shares: _, deadlines: _, owners: _, totals: _, filter_bytes: _,
             // These are no part of the replicated state.
-            held_receipts: _, matches: _, dirty: _,
+            unsorted_receipts: _, matches: _, dirty: _,
         } = self;
         let record = ShardRecord {
             applied: Some(applied.encode()),

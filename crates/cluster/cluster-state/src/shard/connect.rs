@@ -344,7 +344,7 @@ impl ShardState {
         }
         let Some(will) = &session.will else { return };
         if will.grace_s > 0 {
-            self.hold_will(context, id);
+            self.start_grace(context, id);
             return;
         }
         if will.delay_s > 0 {

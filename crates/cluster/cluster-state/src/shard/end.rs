@@ -54,7 +54,7 @@ impl ShardState {
     ) {
         let has_ended_before = self.sessions.get(id).is_some_and(StoredSession::is_only_will);
         self.forget_connection(id, None);
-        let is_will_held = self.hold_will(context, id);
+        let is_in_grace = self.start_grace(context, id);
         self.release_subscriptions(context, id, usize::MAX, effects);
         self.hand_over(id, 0..u64::MAX, |_| true, effects);
         let Some(session) = self.sessions.get(id) else {
@@ -82,7 +82,7 @@ impl ShardState {
         }
         // Publish the will after `hand_over`. Both add to the outbox, whose order must be the same
         // on all replicas, including those that run an older version.
-        if !is_will_held && let Some(will) = &session.will {
+        if !is_in_grace && let Some(will) = &session.will {
             self.publish_will(context, &client, will.decode(), effects);
         }
         if !has_ended_before {
@@ -93,7 +93,7 @@ impl ShardState {
                 is_expiry_capped: session.is_expiry_capped,
             });
         }
-        if is_will_held {
+        if is_in_grace {
             self.keep_only_will(client, session);
         }
     }
@@ -101,7 +101,7 @@ impl ShardState {
     /// Marks a session as expired, so that the next command or `Tick` releases the rest.
     fn expire_now(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
         self.forget_connection(id, None);
-        let is_will_held = self.hold_will(context, id);
+        let is_in_grace = self.start_grace(context, id);
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };
@@ -110,7 +110,7 @@ impl ShardState {
         session.expires_at_ms = Some(context.now_ms);
         self.deadlines.set(session.expires_at_ms, Due::Expiry, client);
         let client = Arc::clone(client);
-        if !is_will_held && let Some(will) = self.take_will(id) {
+        if !is_in_grace && let Some(will) = self.take_will(id) {
             self.publish_will(context, &client, will.decode(), effects);
         }
         self.sessions.session_changed(id);

@@ -22,7 +22,7 @@ impl StoredSession {
 impl ShardState {
     /// Starts or continues the grace of a disconnected session's will. Returns false if the will
     /// has no grace, or is due.
-    pub(super) fn hold_will(&mut self, context: &ApplyContext, id: SessionId) -> bool {
+    pub(super) fn start_grace(&mut self, context: &ApplyContext, id: SessionId) -> bool {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return false;
         };
@@ -39,7 +39,7 @@ impl ShardState {
         true
     }
 
-    /// Stores an empty session for the held will of one that has ended.
+    /// Stores an empty session in place of one that has ended during the grace of its will.
     pub(super) fn keep_only_will(&mut self, client: Arc<str>, ended: StoredSession) {
         let session = StoredSession {
             owner: ended.owner,

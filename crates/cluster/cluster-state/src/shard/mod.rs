@@ -20,13 +20,13 @@ mod connect;
 mod deadlines;
 mod deliveries;
 mod digests;
+mod dormant;
 mod downtime;
 mod effect;
 mod end;
 mod fair_share;
 mod footprint;
 mod grace;
-mod held;
 mod inbound;
 mod messages;
 mod origins;
@@ -143,7 +143,7 @@ pub struct ShardState {
     /// The numbers in `deferred`, by the tenant of the receiver.
     receipt_turns: fair_queue::FairQueue<TenantKey, u64>,
     /// The receipts of the current append, until they are sorted. `None` between commands.
-    held_receipts: Option<Vec<Receipt>>,
+    unsorted_receipts: Option<Vec<Receipt>>,
     timers: Timers,
     partitions: Partitions,
     retained: Retained,
@@ -264,7 +264,7 @@ impl ShardState {
             Command::TrackStream(track) => self.track_stream(track),
             Command::SetTimer(set) => self.set_timer(context, set, effects),
             Command::CancelTimers(cancel) => self.cancel_timers(&cancel, effects),
-            Command::ReleaseHeld(release) => self.release_held(context, release),
+            Command::WakeDormant(wake) => self.wake_dormant(context, wake),
             Command::CancelDeliveries(cancel) => self.cancel_deliveries(context, &cancel, effects),
             Command::Tick(tick) => self.tick(context, &tick, effects),
             Command::EndSession(end) => self.end_session(context, &end, effects),

@@ -81,8 +81,8 @@ impl ShardState {
             at_ms: context.now_ms,
         };
         self.messages.add_reference(message);
-        match &mut self.held_receipts {
-            Some(held) => held.push(receipt),
+        match &mut self.unsorted_receipts {
+            Some(unsorted) => unsorted.push(receipt),
             None => self.queue_receipt(receipt, effects),
         }
     }
@@ -91,9 +91,9 @@ impl ShardState {
     /// another order, so they are sorted by client id first. One client's receipts keep their
     /// order.
     pub(super) fn release_receipts(&mut self, effects: &mut Vec<Effect>) {
-        let mut held = self.held_receipts.take().unwrap_or_default();
-        held.sort_by(|one, other| one.client.cmp(&other.client));
-        for receipt in held {
+        let mut unsorted = self.unsorted_receipts.take().unwrap_or_default();
+        unsorted.sort_by(|one, other| one.client.cmp(&other.client));
+        for receipt in unsorted {
             self.queue_receipt(receipt, effects);
         }
     }

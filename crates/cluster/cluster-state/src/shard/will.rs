@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::ShardState;
 use super::deadlines::Due;
-use super::held::HELD_MS;
+use super::dormant::DORMANT_MS;
 use super::messages::size_of;
 use super::session::SessionId;
 
@@ -74,7 +74,7 @@ impl ShardState {
             Some(at_ms) if will.grace_s == 0 => at_ms,
             _ => u64::MAX,
         };
-        let due_ms = session.will_due_ms.filter(|due_ms| *due_ms < HELD_MS);
+        let due_ms = session.will_due_ms.filter(|due_ms| *due_ms < DORMANT_MS);
         Some(WillFacts {
             topic: publication.topic,
             qos: publication.qos,

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use cluster_proto::{Downtime, OutboxDone, ReleaseHeld, ShardEntry, Tick, shard_command::Command};
+use cluster_proto::{Downtime, OutboxDone, ShardEntry, Tick, WakeDormant, shard_command::Command};
 use prost::Message;
 
 use super::shard::ShardDuties;
@@ -36,11 +36,11 @@ impl ShardDuties<'_> {
             self.propose_step(slot, group, None, now_ms, Some(downtime)).await;
             return false;
         }
-        if self.local.is_ready() && group.machine.read(|state| state.has_held_sessions()) {
+        if self.local.is_ready() && group.machine.read(|state| state.has_dormant_sessions()) {
             // The times of restored sessions start now that their clients can connect.
             let will_wait_s = self.meta.read(|state| state.continuity().will_wait_s);
-            let release = Command::ReleaseHeld(ReleaseHeld { will_wait_s });
-            self.propose_step(slot, group, Some(release), now_ms, None).await;
+            let wake = Command::WakeDormant(WakeDormant { will_wait_s });
+            self.propose_step(slot, group, Some(wake), now_ms, None).await;
             return true;
         }
         if due.is_none_or(|due| due > now_ms) {

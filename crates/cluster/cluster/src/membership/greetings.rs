@@ -32,7 +32,7 @@ impl Membership {
             if self.meta.is_founded() && !self.is_retired() {
                 self.check_other_cluster().await;
                 self.check_data();
-                self.log_hold(&mut status_log);
+                self.log_blocker(&mut status_log);
             }
             // A joining node has no log yet. Its seed may have named the leader, but not its address.
             let knows_cluster = self.meta.is_founded() || self.meta.leader().is_some();
@@ -89,9 +89,12 @@ impl Membership {
     }
 
     /// Logs why this node is kept from serving.
-    fn log_hold(&self, status_log: &mut StatusLog) {
-        if let Some(hold) = self.hold().filter(|hold| status_log.should_log(hold.reason())) {
-            warn!(reason = hold.reason(), "this node serves no clients");
+    fn log_blocker(&self, status_log: &mut StatusLog) {
+        if let Some(blocker) = self
+            .blocker()
+            .filter(|blocker| status_log.should_log(blocker.reason()))
+        {
+            warn!(reason = blocker.reason(), "this node serves no clients");
         }
     }
 

@@ -14,7 +14,7 @@ use cluster_state::shard::TenantKey;
 
 use super::Node;
 use crate::base::FaultInjection;
-use crate::membership::Hold;
+use crate::membership::Blocker;
 use crate::ops::Ops;
 use crate::room::Room;
 use crate::routes::Routes;
@@ -100,8 +100,8 @@ impl Cluster {
 
     /// A special obstacle to serving, such as a restored data directory, explained for operators.
     /// `None` does not imply that the node is ready.
-    pub fn hold(&self) -> Option<Hold> {
-        self.0.membership.hold()
+    pub fn blocker(&self) -> Option<Blocker> {
+        self.0.membership.blocker()
     }
 
     /// Whether the log waits for disk space. Meanwhile the node can admit no client.

@@ -9,7 +9,7 @@ use super::status::{MemberStatus, ShardStatus, Status};
 impl Status {
     /// The present faults, the gravest first. Empty if the cluster is complete.
     pub fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::from_iter(self.hold.as_ref().map(|hold| hold.reason().to_owned()));
+        let mut problems = Vec::from_iter(self.blocker.as_ref().map(|blocker| blocker.reason().to_owned()));
         let mut down: Vec<&MemberStatus> = self
             .members
             .iter()

@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::{MemberRefusal, Ops};
 use crate::base::{ProposeError, fault};
-use crate::membership::Hold;
+use crate::membership::Blocker;
 use crate::raft::{META_GROUP, Machine};
 use crate::shard::Slot;
 
@@ -25,7 +25,7 @@ pub struct Status {
     /// Whether the reporting node serves clients.
     pub is_ready: bool,
     /// The reason why the reporting node is kept from serving, if an operator may have to act.
-    pub hold: Option<Hold>,
+    pub blocker: Option<Blocker>,
     /// Leader of the meta group, if it is known.
     pub meta_leader: Option<NodeId>,
     /// Voters of the meta group.
@@ -203,7 +203,7 @@ impl Ops {
             cluster_id,
             node: self.local.id,
             is_ready: self.local.is_ready(),
-            hold: self.membership.hold(),
+            blocker: self.membership.blocker(),
             meta_leader: if has_no_leader { None } else { self.meta.leader() },
             meta_voters: self.meta.group.members().voters.into_iter().collect(),
             meta_applied: self.meta.applied_index(),

@@ -57,7 +57,7 @@ pub(crate) fn of_census(this: &Node, census: &Census) -> Result<Overview, AdminE
     let shards = shards(&status);
     let comparison = operator.cluster().ops().comparison();
     let must_agree = operator.cluster().setting_differences();
-    found.extend(alarms::of_disagreements(status.hold, &must_agree));
+    found.extend(alarms::of_disagreements(status.blocker, &must_agree));
     found.extend(alarms::of_comparison(&comparison, &must_agree, &names));
     let mut suggestions = suggestions::restarts(&pending_keys(&names, &comparison));
     suggestions.extend(suggestions::more_partitions(

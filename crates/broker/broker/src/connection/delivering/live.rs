@@ -1,7 +1,7 @@
 //! Delivers the messages that publishers have put into the client's mailbox.
 //!
-//! A message is sent at once, queued in the session, or *held*: QoS 0 must not overtake earlier
-//! messages of its publisher in that queue. A *grant* has the options of the matching
+//! A message is sent at once, queued in the session, or *postponed*: QoS 0 must not overtake
+//! earlier messages of its publisher in that queue. A *grant* has the options of the matching
 //! subscriptions. A waiting message is copied, so that it does not pin its publisher's read buffer.
 
 use std::sync::Arc;
@@ -59,15 +59,15 @@ impl Delivering {
 
     /// Delivers a message of a shared subscription that chose this client.
     fn deliver_shared(&mut self, client: &mut Client, mut delivery: Delivery) {
-        let is_held = self.note_shared(client, &delivery);
-        if is_held
+        let must_wait = self.note_shared(client, &delivery);
+        if must_wait
             || self.has_to_wait(client, delivery.qos)
             || delivery.publication.payload_len() >= LARGE_BYTES
         {
             delivery.publication = self.memory.keep(&delivery.publication);
         }
-        if is_held {
-            self.hold(client, delivery, false, Precedence::default());
+        if must_wait {
+            self.postpone(client, delivery, false, Precedence::default());
         } else {
             self.deliver(client, delivery);
         }
@@ -91,7 +91,7 @@ impl Delivering {
         }
     }
 
-    /// Sends, queues or holds the message with this number.
+    /// Sends, queues or postpones the message with this number.
     #[inline]
     fn deliver_from_batch(
         &mut self,
@@ -123,9 +123,9 @@ impl Delivering {
             precedence.follow_queue(client);
         }
         let follows_retained = self.follows_retained(is_own, publication.topic().as_str());
-        let is_held = follows_retained || qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
+        let must_wait = follows_retained || qos == QoS::AtMostOnce && self.would_overtake(client, precedence);
         // Fast path: most messages are encoded without being copied.
-        if goes_as_it_is && !is_held && !self.has_to_wait(client, qos) {
+        if goes_as_it_is && !must_wait && !self.has_to_wait(client, qos) {
             let sending = DeliveryRef {
                 publication,
                 qos,
@@ -151,7 +151,7 @@ impl Delivering {
             }
             return;
         }
-        let kept = if is_held || self.has_to_wait(client, qos) {
+        let kept = if must_wait || self.has_to_wait(client, qos) {
             batch.compact(&self.memory)
         } else {
             batch
@@ -170,8 +170,8 @@ impl Delivering {
                 is_new_value,
                 precedence,
             });
-        } else if is_held {
-            self.hold(client, delivery, is_new_value, precedence);
+        } else if must_wait {
+            self.postpone(client, delivery, is_new_value, precedence);
         } else {
             self.deliver_live(client, delivery, is_new_value);
         }

@@ -1,12 +1,12 @@
 //! Keeps a QoS 0 message in its place among its publisher's messages with a higher QoS.
 //!
 //! A publisher sends A (QoS 1), B (QoS 0) and C (QoS 1). A and C wait in the subscriber's queue,
-//! which B bypasses. So B is *held* until the queue is sent up to the end that it had after B's
-//! arrival. A clean session's queue is in memory, where that end is known. For the replicated queue
-//! of a persistent session, the cluster is asked. The answer may already include C, so B is also
-//! released as soon as C is about to be sent.
+//! which B bypasses. So B is *postponed* until the queue is sent up to the end that it had after
+//! B's arrival. A clean session's queue is in memory, where that end is known. For the replicated
+//! queue of a persistent session, the cluster is asked. The answer may already include C, so B is
+//! also released as soon as C is about to be sent.
 //!
-//! The held messages of one publisher always leave in the order of their arrival.
+//! The postponed messages of one publisher always leave in the order of their arrival.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ use crate::routing::position::Position;
 #[derive(Default)]
 pub(super) struct LiveOrder {
     /// The messages by the number of their arrival.
-    held: BTreeMap<u64, Held>,
+    postponed: BTreeMap<u64, PostponedDelivery>,
     next_number: u64,
     /// The numbers of each publisher's messages.
     by_publisher: HashMap<u64, VecDeque<u64>>,
@@ -59,7 +59,7 @@ pub(super) struct Precedence {
     pub(super) publisher: u64,
     position: Position,
     /// The node and the time by which the publisher's earlier messages were proposed. With `None`,
-    /// this message only has to follow its publisher's held messages.
+    /// this message only has to follow its publisher's postponed messages.
     follows: Option<Follows>,
 }
 
@@ -84,7 +84,7 @@ impl Precedence {
     }
 }
 
-struct Held {
+struct PostponedDelivery {
     delivery: Delivery,
     /// Whether the message is a new retained value, which makes a waiting older one obsolete.
     is_new_value: bool,
@@ -102,41 +102,47 @@ impl LiveOrder {
         known.map(|(.., end)| *end)
     }
 
-    fn push(&mut self, held: Held) {
-        let numbers = self.by_publisher.entry(held.precedence.publisher).or_default();
+    fn push(&mut self, postponed: PostponedDelivery) {
+        let numbers = self
+            .by_publisher
+            .entry(postponed.precedence.publisher)
+            .or_default();
         numbers.push_back(self.next_number);
-        self.bytes += size(&held.delivery);
-        self.held.insert(self.next_number, held);
+        self.bytes += size(&postponed.delivery);
+        self.postponed.insert(self.next_number, postponed);
         self.next_number += 1;
     }
 
-    fn first_of(&self, publisher: u64) -> Option<&Held> {
-        self.held.get(self.by_publisher.get(&publisher)?.front()?)
+    fn first_of(&self, publisher: u64) -> Option<&PostponedDelivery> {
+        self.postponed.get(self.by_publisher.get(&publisher)?.front()?)
     }
 
     /// Removes the oldest message of a publisher.
-    fn pop(&mut self, publisher: u64) -> Option<Held> {
+    fn pop(&mut self, publisher: u64) -> Option<PostponedDelivery> {
         let numbers = self.by_publisher.get_mut(&publisher)?;
-        let held = self.held.remove(&numbers.pop_front()?)?;
+        let postponed = self.postponed.remove(&numbers.pop_front()?)?;
         if numbers.is_empty() {
             self.by_publisher.remove(&publisher);
         }
-        if self.held.is_empty() {
+        if self.postponed.is_empty() {
             self.by_publisher.shrink_to(16);
         }
-        self.bytes -= size(&held.delivery);
-        Some(held)
+        self.bytes -= size(&postponed.delivery);
+        Some(postponed)
     }
 }
 
 fn size(delivery: &Delivery) -> usize {
-    delivery.publication.size() + size_of::<Held>() + BUFFER_OVERHEAD
+    delivery.publication.size() + size_of::<PostponedDelivery>() + BUFFER_OVERHEAD
 }
 
 impl Delivering {
-    /// Number of QoS 0 messages that are held back.
-    pub(super) fn held(&self) -> usize {
-        self.work.live_order.as_ref().map_or(0, |order| order.held.len())
+    /// Number of QoS 0 messages that are postponed.
+    pub(super) fn postponed(&self) -> usize {
+        self.work
+            .live_order
+            .as_ref()
+            .map_or(0, |order| order.postponed.len())
     }
 
     /// Whether a message that the client gets with QoS 0 has to wait.
@@ -162,7 +168,7 @@ impl Delivering {
         let topic_bit = || 1 << (name_hash(delivery.publication.topic().as_str()) % u64::from(u64::BITS));
         if client.session.queued().0 == 0
             && let Some(order) = &mut self.work.live_order
-            && order.held.is_empty()
+            && order.postponed.is_empty()
         {
             order.shared_topics = 0;
         }
@@ -182,8 +188,8 @@ impl Delivering {
         }
     }
 
-    /// Holds a QoS 0 message back. The caller has copied it with `HeldMemory::keep`.
-    pub(super) fn hold(
+    /// Postpones a QoS 0 message. The caller has copied it with `QueueReservation::keep`.
+    pub(super) fn postpone(
         &mut self,
         client: &Client,
         delivery: Delivery,
@@ -192,8 +198,8 @@ impl Delivering {
     ) {
         let order = self.work.live_order.get_or_insert_default();
         let bytes = order.bytes + size(&delivery);
-        let is_within =
-            order.held.is_empty() || bytes <= client.node.live().queues.live_bytes_max.as_usize() + OUT_MAX;
+        let is_within = order.postponed.is_empty()
+            || bytes <= client.node.live().queues.live_bytes_max.as_usize() + OUT_MAX;
         if !is_within
             || !self
                 .memory
@@ -208,7 +214,7 @@ impl Delivering {
         } else {
             Some(order.entered)
         };
-        order.push(Held {
+        order.push(PostponedDelivery {
             delivery,
             is_new_value,
             precedence,
@@ -216,17 +222,20 @@ impl Delivering {
         });
     }
 
-    /// Finds out how far the queue has to be sent for the held messages. Returns true if that is
-    /// known now.
+    /// Finds out how far the queue has to be sent for the postponed messages. Returns true if that
+    /// is known now.
     pub(super) fn poll_live_order(&mut self, handle: &SessionHandle, cx: &mut Context<'_>) -> bool {
         let Some(order) = self.work.live_order.as_deref_mut() else {
             return false;
         };
         // Asking for the newest one, too, keeps the ends close to the arrivals.
-        let outer = [order.held.first_key_value(), order.held.last_key_value()];
-        let unplaced = outer.into_iter().flatten().find(|(_, held)| held.after.is_none());
+        let outer = [
+            order.postponed.first_key_value(),
+            order.postponed.last_key_value(),
+        ];
+        let unplaced = outer.into_iter().flatten().find(|(_, one)| one.after.is_none());
         if order.asking.is_none()
-            && let Some(follows) = unplaced.and_then(|(_, held)| held.precedence.follows)
+            && let Some(follows) = unplaced.and_then(|(_, one)| one.precedence.follows)
         {
             let asked = Follows {
                 node: follows.node,
@@ -256,22 +265,22 @@ impl Delivering {
         order.asking = None;
         order.ends.retain(|(node, ..)| *node != asked.node);
         order.ends.push((asked.node, asked.at, end));
-        for (number, held) in &mut order.held {
+        for (number, postponed) in &mut order.postponed {
             // Equal times do not tell whether the question came before the message.
             let is_earlier = |follows: Follows| *number < order.asked_before || follows.at < asked.at;
-            let follows = held.precedence.follows;
+            let follows = postponed.precedence.follows;
             if follows.is_some_and(|follows| follows.node == asked.node && is_earlier(follows)) {
-                held.after.get_or_insert(end);
+                postponed.after.get_or_insert(end);
             }
         }
         self.work.pull |= end > self.sent_to;
         true
     }
 
-    /// Sends the held messages whose turn has come.
-    pub(super) fn release_held(&mut self, client: &mut Client) {
+    /// Sends the postponed messages whose turn has come.
+    pub(super) fn release_postponed(&mut self, client: &mut Client) {
         while let Some(order) = &self.work.live_order
-            && let Some((_, first)) = order.held.first_key_value()
+            && let Some((_, first)) = order.postponed.first_key_value()
             && let Some(after) = first.after
             && client.out.len() < client.out_max()
         {
@@ -285,7 +294,7 @@ impl Delivering {
             if !is_due {
                 return;
             }
-            let Some(held) = self
+            let Some(postponed) = self
                 .work
                 .live_order
                 .as_mut()
@@ -293,26 +302,26 @@ impl Delivering {
             else {
                 return;
             };
-            self.deliver_live(client, held.delivery, held.is_new_value);
+            self.deliver_live(client, postponed.delivery, postponed.is_new_value);
         }
     }
 
-    /// Sends the held messages that were published before a message of the replicated queue.
+    /// Sends the postponed messages that were published before a message of the replicated queue.
     /// Returns false if the output is full, and some of them are left.
     pub(super) fn release_before(&mut self, client: &mut Client, queued: &Publication) -> bool {
-        if self.held() == 0 {
+        if self.postponed() == 0 {
             return true;
         }
         let publisher = name_hash(&queued.publisher);
-        let is_earlier = |held: &Held| held.precedence.position.precedes(Position::of(queued));
+        let is_earlier = |one: &PostponedDelivery| one.precedence.position.precedes(Position::of(queued));
         while let Some(order) = &mut self.work.live_order
             && order.first_of(publisher).is_some_and(is_earlier)
         {
             if client.out.len() >= client.out_max() {
                 return false;
             }
-            if let Some(held) = order.pop(publisher) {
-                self.deliver_live(client, held.delivery, held.is_new_value);
+            if let Some(postponed) = order.pop(publisher) {
+                self.deliver_live(client, postponed.delivery, postponed.is_new_value);
             }
         }
         true

@@ -28,7 +28,7 @@ use mqtt_codec::QoS;
 use mqtt_session::{Delivery, DeliveryOutcome};
 
 use crate::auth::client_access::Denied;
-use crate::limits::queue_memory::HeldMemory;
+use crate::limits::queue_memory::QueueReservation;
 use crate::node::Node;
 use crate::observe::drops::Loss;
 use crate::routing::mailbox::BUFFER_OVERHEAD;
@@ -54,7 +54,7 @@ pub(super) struct Delivering {
     /// The hash of the client id, which marks its own messages.
     client_key: u64,
     /// Memory of messages that wait in the session or for the socket.
-    memory: HeldMemory,
+    memory: QueueReservation,
     work: Work,
 }
 
@@ -169,7 +169,7 @@ impl Delivering {
         progress |= self.work.leading < leading;
         self.check_behind(client, subscriptions);
         // Messages that were handed on may have held others back.
-        self.release_held(client);
+        self.release_postponed(client);
         if let Some(borrowing) = subscriptions.borrowing_mut() {
             progress |= borrowing.poll(client, self, operation, cx)?;
         }
@@ -207,8 +207,8 @@ impl Delivering {
     /// count themselves.
     pub(super) fn count_waiting(&mut self, client: &Client) {
         let (messages, bytes) = client.session.queued();
-        let slots =
-            (messages + self.held() + self.waiting_own()) * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
+        let slots = (messages + self.postponed() + self.waiting_own())
+            * (size_of::<Delivery>() * 3 / 2 + BUFFER_OVERHEAD);
         self.memory.set(slots + client.out.copied_len());
         let is_caught_up = messages == 0 && client.out.is_empty() && client.line_room > 0;
         client.handle.mailbox.note_session(bytes, is_caught_up);
@@ -235,12 +235,12 @@ impl Delivering {
         if qos == QoS::AtMostOnce {
             return false;
         }
-        let follows_held = self.held() > 0 && !client.session.is_durable();
-        follows_held || self.paced_until(client).is_some() || !client.session.may_send(qos)
+        let follows_postponed = self.postponed() > 0 && !client.session.is_durable();
+        follows_postponed || self.paced_until(client).is_some() || !client.session.may_send(qos)
     }
 
     /// Sends or queues a message. If it has to wait, the caller has copied it with
-    /// `HeldMemory::keep`. Returns false if the client does not get it.
+    /// `QueueReservation::keep`. Returns false if the client does not get it.
     pub(super) fn deliver(&mut self, client: &mut Client, delivery: Delivery) -> bool {
         let Some(delivery) = client.seen(delivery) else {
             return false;
@@ -288,7 +288,7 @@ impl Delivering {
     /// queue.
     fn make_room(&mut self, client: &mut Client, delivery: &Delivery) {
         while (client.session.lacks_bytes_for(delivery) || !self.has_memory_for(client, delivery))
-            && self.held() == 0
+            && self.postponed() == 0
             && client.session.open_window()
         {
             if !self.send_next(client) {
@@ -350,7 +350,7 @@ impl Delivering {
     /// Sends queued and then retained messages, as far as window, socket and rate limits allow.
     pub(super) fn send_waiting(&mut self, client: &mut Client) {
         let out_max = client.out_max();
-        self.release_held(client);
+        self.release_postponed(client);
         self.send_session_queue(client, out_max);
         self.send_retained(client, out_max);
     }
@@ -358,7 +358,7 @@ impl Delivering {
     /// Sends the messages that wait in a clean session.
     pub(super) fn send_session_queue(&mut self, client: &mut Client, out_max: usize) {
         while client.out.len() < out_max && client.session.queued().0 > 0 && self.send_next(client) {
-            self.release_held(client);
+            self.release_postponed(client);
         }
     }
 }

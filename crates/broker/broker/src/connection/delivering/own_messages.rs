@@ -141,7 +141,8 @@ impl Delivering {
         topics.is_some_and(|topics| !topics.is_empty() && (is_own || topics.contains(&name_hash(topic))))
     }
 
-    /// Lets a message from the mailbox wait. The caller has copied it with `HeldMemory::keep`.
+    /// Lets a message from the mailbox wait. The caller has copied it with
+    /// `QueueReservation::keep`.
     pub(super) fn wait_for_retained(&mut self, message: LiveDelivery) {
         let own = self.work.own.get_or_insert_default();
         let publication = &message.delivery.publication;
@@ -253,7 +254,7 @@ impl Delivering {
                 message.precedence.follow_queue(client);
             }
             if message.delivery.qos == QoS::AtMostOnce && self.would_overtake(client, message.precedence) {
-                self.hold(client, message.delivery, message.is_new_value, message.precedence);
+                self.postpone(client, message.delivery, message.is_new_value, message.precedence);
             } else {
                 self.deliver_live(client, message.delivery, message.is_new_value);
             }

@@ -89,7 +89,7 @@ impl Delivering {
                             break;
                         }
                         self.sent_to = queued.sequence;
-                        self.release_held(client);
+                        self.release_postponed(client);
                         if !self.release_before(client, &queued.publication) {
                             self.fetch_from = queued.sequence;
                             break;

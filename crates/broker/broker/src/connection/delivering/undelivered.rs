@@ -79,7 +79,7 @@ impl Delivering {
         messages.extend(transferred);
         let mut messages = client.in_cluster_view(messages);
         let mut discarded =
-            self.held() + self.waiting_own() + waiting.saturating_sub(borrowed + messages.len());
+            self.postponed() + self.waiting_own() + waiting.saturating_sub(borrowed + messages.len());
         for event in left_over.into_iter().chain(client.handle.mailbox.drain()) {
             match event {
                 Event::DeliverOne(delivery) => messages.push(*delivery),

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::order::{inbound_command, outbox_number, release_command};
-use super::{HeldPublish, Publishing};
+use super::{PendingPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -167,7 +167,7 @@ impl Publishing {
 
     /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
     /// it on, once.
-    pub(super) fn keep(&mut self, handle: &SessionHandle, publish: &HeldPublish) {
+    pub(super) fn keep(&mut self, handle: &SessionHandle, publish: &PendingPublish) {
         let Some(packet_id) = publish.packet_id else {
             return;
         };
@@ -281,7 +281,7 @@ pub(super) fn refuse(
 /// Refuses a message that has control characters. Before MQTT 5.0, it is dropped like a denied one:
 /// after a close, its client would repeat it for ever, and get no later message through.
 #[cold]
-pub(super) fn refuse_text(client: &mut Client, publish: &HeldPublish) -> Result<(), End> {
+pub(super) fn refuse_text(client: &mut Client, publish: &PendingPublish) -> Result<(), End> {
     let topic = publish.message.publication.topic().as_str();
     let decision = if mqtt_codec::has_disallowed(topic) {
         Decision::InvalidTopic

@@ -12,7 +12,7 @@ use config::DenyAction;
 use mqtt_codec::ProtocolVersion;
 
 use super::answers::{acknowledge, fail, refuse};
-use super::{HeldPublish, Publishing};
+use super::{PendingPublish, Publishing};
 use crate::auth::client_access::Denied;
 use crate::auth::question::{Question, TopicAnswer};
 use crate::connection::client::Failure;
@@ -21,7 +21,7 @@ use crate::limits::decision::{Decision, Fault};
 
 /// A PUBLISH with the answer of the login service.
 pub(crate) struct AskedPublish {
-    publish: HeldPublish,
+    publish: PendingPublish,
     answer: Option<TopicAnswer>,
     /// The generation of the connection's cache when the service was asked.
     generation: u32,
@@ -34,7 +34,7 @@ impl Publishing {
         &mut self,
         client: &mut Client,
         operation: &mut Operation,
-        mut publish: HeldPublish,
+        mut publish: PendingPublish,
     ) -> Result<(), End> {
         match client
             .node
@@ -100,7 +100,7 @@ impl Publishing {
 
 /// Renews the login service's permission for a message in the background, if it ends soon.
 #[inline(never)]
-fn renew_permission(client: &mut Client, publish: &HeldPublish) {
+fn renew_permission(client: &mut Client, publish: &PendingPublish) {
     let Some(mut grants) = client.access.grants.take() else {
         return;
     };
@@ -116,7 +116,7 @@ fn renew_permission(client: &mut Client, publish: &HeldPublish) {
     client.access.grants = Some(grants);
 }
 
-fn question(client: &Client, publish: &HeldPublish, priority: Priority) -> Question {
+fn question(client: &Client, publish: &PendingPublish, priority: Priority) -> Question {
     asking::question_about_message(
         &client.access,
         &client.origin,
@@ -128,14 +128,14 @@ fn question(client: &Client, publish: &HeldPublish, priority: Priority) -> Quest
 }
 
 /// Whether the client would take a denied message for delivered.
-fn denies_silently(client: &Client, publish: &HeldPublish) -> bool {
+fn denies_silently(client: &Client, publish: &PendingPublish) -> bool {
     publish.packet_id.is_some()
         && client.session.version() != ProtocolVersion::V5
         && client.node.config.auth.deny_action == DenyAction::Ignore
 }
 
 #[cold]
-fn ask(client: &mut Client, operation: &mut Operation, publish: HeldPublish) {
+fn ask(client: &mut Client, operation: &mut Operation, publish: PendingPublish) {
     let message = &publish.message;
     let topic = message.publication.topic();
     let is_silent = denies_silently(client, &publish);
@@ -166,7 +166,7 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: HeldPublish) {
 }
 
 #[cold]
-fn refuse_timer(client: &mut Client, publish: &HeldPublish, reason: &'static str) -> Result<(), End> {
+fn refuse_timer(client: &mut Client, publish: &PendingPublish, reason: &'static str) -> Result<(), End> {
     client.record_message(
         Failure::InvalidTimer(reason),
         publish.message.publication.topic().as_str(),
@@ -175,7 +175,7 @@ fn refuse_timer(client: &mut Client, publish: &HeldPublish, reason: &'static str
 }
 
 #[cold]
-fn deny(client: &mut Client, publish: &HeldPublish) -> Result<(), End> {
+fn deny(client: &mut Client, publish: &PendingPublish) -> Result<(), End> {
     let topic = publish.message.publication.topic().as_str();
     client.node.audit.denied(&client.access, Denied::Publish, topic);
     if client.node.config.auth.deny_action == DenyAction::Disconnect {

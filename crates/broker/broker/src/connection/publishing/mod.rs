@@ -1,18 +1,18 @@
 //! PUBLISH: every destination has stored or received the message before it is acknowledged.
 //!
-//! Most messages are routed at once. A message is *held* if it could overtake an earlier one, such
-//! as a retained message that is still being stored. So a client's messages stay in order.
+//! Most messages are routed at once. A message is *pending* if it could overtake an earlier one,
+//! such as a retained message that is still being stored. So a client's messages stay in order.
 //!
-//! A *destination* is a shard (a Raft group) or another node. A *run* is a sequence of held
+//! A *destination* is a shard (a Raft group) or another node. A *run* is a sequence of pending
 //! messages that are published together, possibly under a *claim* on their retained topics. A
 //! shard's *outbox* sends wills and released QoS 2 messages. A *round* is a periodic batch of
 //! proposals.
 
 mod answers;
 mod authorization;
-mod held;
 mod order;
 mod patience;
+mod pending;
 mod pipeline;
 
 use std::collections::VecDeque;
@@ -42,9 +42,9 @@ use super::{Answer, Client, End, Operation};
 use answers::{PartialAck, acknowledge, refuse_text, refuse_to_store};
 pub(super) use answers::{fail, refuse_alias};
 pub(super) use authorization::AskedPublish;
-use held::Wait;
 use order::Order;
 use patience::Patience;
+use pending::Wait;
 use pipeline::Pipeline;
 
 /// The messages that a client publishes.
@@ -66,9 +66,9 @@ struct Work {
     /// The topic that was translated last into the tenant's topic space.
     entered: Option<TopicName>,
     /// Publishes that wait for earlier messages, in order.
-    held: VecDeque<HeldPublish>,
+    pending: VecDeque<PendingPublish>,
     wait: Option<Box<Wait>>,
-    /// The claimed runs that are under way. Held messages join them, or wait for their end.
+    /// The claimed runs that are under way. Pending messages join them, or wait for their end.
     pipeline: Option<Box<Pipeline>>,
     /// A signal that is dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
@@ -101,7 +101,7 @@ fn new_publisher(client: &Client) -> Box<Publisher<PacketId>> {
 
 /// A PUBLISH until it is routed. It may wait for earlier messages of its client, or for its route.
 /// The functions that pass it on are inlined, since copying it takes longer than most of them.
-pub(super) struct HeldPublish {
+pub(super) struct PendingPublish {
     message: LiveMessage,
     packet_id: Option<PacketId>,
     /// The account whose quota is charged, for a retained message or a timer.
@@ -111,7 +111,8 @@ pub(super) struct HeldPublish {
     follows_qos_0: bool,
     /// Whether this message has QoS 2, and the session's shard keeps it until its PUBREL.
     is_kept: bool,
-    /// Whether this message arrived behind a run, or behind a held message that takes another path.
+    /// Whether this message arrived behind a run, or behind a pending message that takes another
+    /// path.
     has_queued: bool,
 }
 
@@ -153,7 +154,7 @@ impl Publishing {
             work: Work {
                 publisher: None,
                 entered: None,
-                held: VecDeque::new(),
+                pending: VecDeque::new(),
                 wait: None,
                 pipeline: None,
                 caught_up: None,
@@ -194,9 +195,9 @@ impl Publishing {
         self.throttle.as_ref()?.waits_until(steady)
     }
 
-    /// Whether reading pauses because messages are held, or their destinations are behind.
+    /// Whether reading pauses because messages are pending, or their destinations are behind.
     pub(super) fn pauses_reads(&self) -> bool {
-        !self.work.held.is_empty() && !self.gathers_run()
+        !self.work.pending.is_empty() && !self.gathers_run()
             || self.work.congested && self.work.batches_under_way > 0
             || self.fills_entries()
     }
@@ -267,7 +268,7 @@ impl Publishing {
         &mut self,
         client: &mut Client,
         operation: &mut Operation,
-        mut publish: HeldPublish,
+        mut publish: PendingPublish,
     ) -> Result<(), End> {
         if let Some(tenant) = &client.access.tenant {
             let bounds = client.node.topic_bounds();
@@ -317,7 +318,7 @@ impl Publishing {
     pub(super) fn admit(
         &mut self,
         client: &mut Client,
-        mut publish: HeldPublish,
+        mut publish: PendingPublish,
         admitted: Result<(), NotStored>,
     ) -> Result<(), End> {
         if let Err(cause) = admitted {
@@ -325,7 +326,7 @@ impl Publishing {
             return refuse_to_store(client, publish.packet_id, topic, cause);
         }
         self.order.place(&client.handle, &mut publish);
-        if publish.is_kept && !publish.follows_qos_0 && self.work.held.is_empty() {
+        if publish.is_kept && !publish.follows_qos_0 && self.work.pending.is_empty() {
             self.keep(&client.handle, &publish);
             return Ok(());
         }
@@ -339,7 +340,7 @@ impl Publishing {
                 route,
             );
         } else {
-            self.hold(publish);
+            self.add_pending(publish);
         }
         Ok(())
     }
@@ -439,7 +440,7 @@ async fn prepare(
     node: Arc<Node>,
     tenant: Option<Arc<Tenant>>,
     is_persistent: bool,
-    mut publish: Box<HeldPublish>,
+    mut publish: Box<PendingPublish>,
 ) -> Answer {
     let tenant = tenant.as_deref();
     let candidate = Candidate {
@@ -454,7 +455,7 @@ async fn prepare(
     Answer::Prepared(publish, admitted)
 }
 
-impl HeldPublish {
+impl PendingPublish {
     #[inline]
     pub(super) fn new(publication: Publication, qos: QoS, retain: bool, packet_id: Option<PacketId>) -> Self {
         Self {

@@ -20,8 +20,8 @@ use futures_util::future::join_all;
 use mqtt_codec::{PacketId, QoS};
 use mqtt_topic::TopicName;
 
-use super::held::{RetainedRun, Wait};
-use super::{HeldPublish, Publishing};
+use super::pending::{RetainedRun, Wait};
+use super::{PendingPublish, Publishing};
 use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
 use crate::observe::metrics::Overtaking;
@@ -86,7 +86,7 @@ impl Order {
 
     /// Gives the client's next message its position.
     #[inline]
-    pub(super) fn place(&mut self, handle: &SessionHandle, publish: &mut HeldPublish) {
+    pub(super) fn place(&mut self, handle: &SessionHandle, publish: &mut PendingPublish) {
         let is_qos_0 = publish.message.qos == QoS::AtMostOnce;
         publish.follows_qos_0 = self.is_at_qos_0 && !is_qos_0;
         self.is_at_qos_0 = is_qos_0;

@@ -5,7 +5,7 @@
 //! topics instead, and publishes them as a `claimed_run`. After a refused claim, the first ones go
 //! through their leader after all, and the rest is claimed again.
 //!
-//! A *run* is a sequence of waiting (*held*) messages that are published together. A *claim* is the
+//! A *run* is a sequence of pending messages that are published together. A *claim* is the
 //! leaders' permission to route retained topics from this node. Only one claim is requested at a
 //! time, and runs are acknowledged in their order.
 
@@ -16,8 +16,8 @@ use cluster::{DELIVERIES_MAX, Shards, TopicClaim};
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
-use super::held::Summary;
-use super::{HeldPublish, Publishing};
+use super::pending::Summary;
+use super::{PendingPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::routing::claimed_run::{self, EarlierRuns, RunMessage};
 use crate::routing::distribute::RoutingResult;
@@ -39,7 +39,7 @@ pub(super) struct Pipeline {
     earlier: EarlierRuns,
 }
 
-/// The first held messages, while their topics are being claimed.
+/// The first pending messages, while their topics are being claimed.
 struct NextRun {
     length: usize,
     deliveries: usize,
@@ -53,16 +53,16 @@ struct RunUnderWay {
     results: oneshot::Receiver<Vec<RoutingResult>>,
 }
 
-fn total_bytes<'a>(messages: impl Iterator<Item = &'a HeldPublish>) -> usize {
-    messages.map(|held| held.message.publication.size()).sum()
+fn total_bytes<'a>(messages: impl Iterator<Item = &'a PendingPublish>) -> usize {
+    messages.map(|one| one.message.publication.size()).sum()
 }
 
 /// Whether retained messages had to queue, or have several leaders.
-fn needs_claim<'a>(shards: &Shards, mut retained: impl Iterator<Item = &'a HeldPublish>) -> bool {
+fn needs_claim<'a>(shards: &Shards, mut retained: impl Iterator<Item = &'a PendingPublish>) -> bool {
     let Some(first) = retained.next() else {
         return false;
     };
-    first.has_queued || retained.any(|held| held.has_queued || held.leader(shards) != first.leader(shards))
+    first.has_queued || retained.any(|one| one.has_queued || one.leader(shards) != first.leader(shards))
 }
 
 impl Pipeline {
@@ -95,30 +95,31 @@ impl Pipeline {
 }
 
 impl Publishing {
-    /// Whether further messages are read although some are held, so that they share the next run.
+    /// Whether further messages are read although some are pending, so that they share the next
+    /// run.
     pub(super) fn gathers_run(&self) -> bool {
-        let held = &self.work.held;
-        (self.has_run() || held.front().is_some_and(|first| first.message.retain))
-            && held.len() < GATHERED_MAX
-            && total_bytes(held.iter()) < GATHERED_BYTES_MAX
+        let pending = &self.work.pending;
+        (self.has_run() || pending.front().is_some_and(|first| first.message.retain))
+            && pending.len() < GATHERED_MAX
+            && total_bytes(pending.iter()) < GATHERED_BYTES_MAX
     }
 
-    /// Begins to claim the topics of the first held messages. Returns false if one leader can take
-    /// the retained ones at once, if the last claim was refused, or if QoS 2 messages are under
-    /// way.
+    /// Begins to claim the topics of the first pending messages. Returns false if one leader can
+    /// take the retained ones at once, if the last claim was refused, or if QoS 2 messages are
+    /// under way.
     pub(super) fn begin_claim(&mut self, client: &Client) -> bool {
         if self.work.is_contested || self.has_released() || self.order.has_unreleased() {
             return false;
         }
         let shards = client.handle.shards();
-        let length = self.work.held.iter().take_while(|held| !held.is_kept).count();
-        let retained = self.work.held.range(..length).filter(|held| held.message.retain);
+        let length = self.work.pending.iter().take_while(|one| !one.is_kept).count();
+        let retained = self.work.pending.range(..length).filter(|one| one.message.retain);
         if !needs_claim(shards, retained) {
             return false;
         }
         let (length, deliveries) = self.fill_entry(shards, length);
-        let retained = self.work.held.range(..length).filter(|held| held.message.retain);
-        let topics = retained.map(|held| held.message.publication.topic().as_str());
+        let retained = self.work.pending.range(..length).filter(|one| one.message.retain);
+        let topics = retained.map(|one| one.message.publication.topic().as_str());
         let pipeline = self.work.pipeline.get_or_insert_with(Pipeline::new);
         pipeline.claims += 1;
         let claim = shards.claim_topics(pipeline.owner, pipeline.claims, topics);
@@ -167,13 +168,13 @@ impl Publishing {
             self.work.is_contested = true;
             return;
         };
-        let run: Vec<HeldPublish> = self.work.held.drain(..next.length).collect();
-        let messages = run.iter().map(HeldPublish::summary).collect();
+        let run: Vec<PendingPublish> = self.work.pending.drain(..next.length).collect();
+        let messages = run.iter().map(PendingPublish::summary).collect();
         let bytes = total_bytes(run.iter());
         let client_id = (&**client.id()).into();
-        let run = run.into_iter().map(|held| RunMessage {
-            stored: held.message.retain.then(|| held.stored(client.id())),
-            published: self.hand_off(client, &client_id, held),
+        let run = run.into_iter().map(|one| RunMessage {
+            stored: one.message.retain.then(|| one.stored(client.id())),
+            published: self.hand_off(client, &client_id, one),
         });
         let run = run.collect();
         let Some(pipeline) = &mut self.work.pipeline else {

@@ -212,8 +212,8 @@ impl Operator {
         let limits = &live.session;
         // Restore the will only while the cluster refuses clients. Otherwise the client may have
         // connected since the backup, which cancels its will.
-        let is_held = self.node.cluster.awaits_restore();
-        session.will.take_if(|_| !is_held);
+        let is_dormant = self.node.cluster.awaits_restore();
+        session.will.take_if(|_| !is_dormant);
         if let Some(will) = &mut session.will {
             will.publication = Some(self.checked_message(will.publication.take().unwrap_or_default())?);
         }
@@ -227,7 +227,7 @@ impl Operator {
             queue_messages_max: limits.queue_messages_max as u64,
             queue_bytes_max: limits.queue_bytes_max as u64,
             drop_oldest: limits.drop_oldest,
-            is_held,
+            is_dormant,
             ..session
         })
     }

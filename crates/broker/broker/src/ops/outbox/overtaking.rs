@@ -79,8 +79,9 @@ pub(super) struct Overtaking {
     waiting: HashMap<OrderKey, u64>,
     /// The time at which the first message had to wait.
     waiting_since: Option<Instant>,
-    /// The numbers of the waiting messages. A set counts a message once, however often it is held.
-    held: Offsets,
+    /// The numbers of the waiting messages. A set counts a message once, however often it has to
+    /// wait.
+    waiting_numbers: Offsets,
     read_to: u64,
     /// The highest number that this or an earlier pass has read.
     reached: u64,
@@ -89,7 +90,7 @@ pub(super) struct Overtaking {
 impl Overtaking {
     /// Begins a new pass if waiting messages may get through now.
     pub(super) fn begin_again_if_due(&mut self, lost: &[ShardId]) {
-        let pause = RETRY_AFTER + RETRY_AFTER_PER_MESSAGE * self.held.len() as u32;
+        let pause = RETRY_AFTER + RETRY_AFTER_PER_MESSAGE * self.waiting_numbers.len() as u32;
         if self.lost != lost || self.waiting_since.is_some_and(|since| since.elapsed() >= pause) {
             *self = Self {
                 lost: lost.to_vec(),
@@ -127,9 +128,9 @@ impl Overtaking {
     }
 
     /// Makes a message wait, and all later ones with one of its keys.
-    pub(super) fn hold(&mut self, message: OrderKeys) {
+    pub(super) fn make_wait(&mut self, message: OrderKeys) {
         self.waiting_since.get_or_insert_with(Instant::now);
-        self.held.add(message.number);
+        self.waiting_numbers.add(message.number);
         for key in message.keys.into_iter().flatten() {
             let oldest = self.waiting.entry(key).or_insert(message.number);
             *oldest = message.number.min(*oldest);
@@ -145,7 +146,7 @@ impl Overtaking {
             .filter_map(|key| self.waiting.get(key));
         let must_wait = oldest.any(|oldest| *oldest <= message.number);
         if must_wait {
-            self.hold(message);
+            self.make_wait(message);
         }
         must_wait
     }
@@ -168,7 +169,7 @@ impl Overtaking {
             let lacks_store = matches!(path, Path::Retained(shard) if self.lost.contains(&shard));
             let lacks_route = routed_topic(message).is_some_and(|topic| routes.get(&topic).is_none());
             if lacks_store || lacks_route {
-                self.hold(keys);
+                self.make_wait(keys);
             }
             !self.must_wait(keys)
         });
@@ -214,7 +215,7 @@ mod tests {
     #[test]
     fn a_message_waits_only_for_earlier_ones_of_its_client_or_topic() {
         let mut pass = Overtaking::default();
-        pass.hold(message(2, "a", "status/a"));
+        pass.make_wait(message(2, "a", "status/a"));
         assert!(!pass.must_wait(message(1, "a", "status/a")));
         assert!(!pass.must_wait(message(3, "b", "alarm")));
         assert!(pass.must_wait(message(4, "a", "alarm")));
@@ -229,7 +230,7 @@ mod tests {
     fn a_shard_that_returns_begins_a_new_pass() {
         let mut pass = Overtaking::default();
         pass.begin_again_if_due(&[ShardId(1)]);
-        pass.hold(message(2, "a", "status/a"));
+        pass.make_wait(message(2, "a", "status/a"));
         pass.advance(9);
         pass.begin_again_if_due(&[ShardId(1)]);
         assert_eq!(pass.read_to(), 9);

@@ -11,7 +11,7 @@ use mqtt_codec::{Publication, QoS};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::limits::queue_memory::{HeldMemory, LARGE_BYTES};
+use crate::limits::queue_memory::{LARGE_BYTES, QueueReservation};
 use crate::routing::position::Position;
 
 /// A message that is being routed.
@@ -111,7 +111,7 @@ impl Batch {
 
     /// The batch in a form that does not pin the publisher's read buffer. It is made and counted
     /// once for all slow receivers.
-    pub(crate) fn compact<'a>(self: &'a Arc<Self>, memory: &HeldMemory) -> &'a Arc<Self> {
+    pub(crate) fn compact<'a>(self: &'a Arc<Self>, memory: &QueueReservation) -> &'a Arc<Self> {
         if self.is_compact() {
             return self;
         }

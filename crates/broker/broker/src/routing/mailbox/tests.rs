@@ -173,7 +173,7 @@ fn counted_memory_matches_the_growth_of_the_process() {
 
 #[test]
 fn a_connection_with_a_full_socket_is_told_once_to_recheck_itself() {
-    let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &HeldMemory::unlimited());
+    let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &QueueReservation::unlimited());
     mailbox.recheck();
     assert!(mailbox.peek(Waker::noop()).recheck);
     assert!(!mailbox.peek(Waker::noop()).recheck);
@@ -194,7 +194,7 @@ fn grant() -> Arc<DeliveryOptions> {
 
 #[test]
 fn qos_0_is_dropped_before_qos_1_when_a_receiver_is_behind() {
-    let mailbox = Mailbox::new(1, "c".into(), 2_000, 10_000, &HeldMemory::unlimited());
+    let mailbox = Mailbox::new(1, "c".into(), 2_000, 10_000, &QueueReservation::unlimited());
     let mut wakers = Vec::new();
     assert!(mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
     assert!(!mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
@@ -204,7 +204,7 @@ fn qos_0_is_dropped_before_qos_1_when_a_receiver_is_behind() {
 
 #[test]
 fn taking_makes_room_again() {
-    let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &HeldMemory::unlimited());
+    let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &QueueReservation::unlimited());
     let (mut wakers, mut events) = (Vec::new(), Vec::new());
     assert!(mailbox.deliver(&batch(QoS::AtMostOnce, 900), &grant(), &mut wakers));
     mailbox.take(&mut events, Waker::noop());
@@ -215,7 +215,7 @@ fn taking_makes_room_again() {
 
 #[test]
 fn a_message_for_a_member_that_has_ended_is_given_back() {
-    let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &HeldMemory::unlimited());
+    let mailbox = Mailbox::new(1, "c".into(), 1_000, 1_000, &QueueReservation::unlimited());
     let delivery = || {
         Box::new(Delivery {
             publication: batch(QoS::AtLeastOnce, 10).messages[0].publication.clone(),

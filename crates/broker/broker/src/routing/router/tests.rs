@@ -4,7 +4,7 @@ use mqtt_codec::QoS::{AtLeastOnce, AtMostOnce};
 
 use super::subscribers::FEW_MAX;
 use super::*;
-use crate::limits::queue_memory::HeldMemory;
+use crate::limits::queue_memory::QueueReservation;
 use crate::routing::message::from_stored;
 use crate::routing::publisher::Publisher;
 use crate::testing::{grant, message, node, received};
@@ -17,7 +17,7 @@ fn filter(text: &str) -> TopicFilter {
 
 fn device(id: u64, qos: QoS) -> Subscriber {
     Subscriber {
-        mailbox: Mailbox::new(id, "c".into(), 10_000, 100_000, &HeldMemory::unlimited()),
+        mailbox: Mailbox::new(id, "c".into(), 10_000, 100_000, &QueueReservation::unlimited()),
         grant: Arc::new(grant(qos)),
         own_grant: None,
         persistent: true,

@@ -8,7 +8,7 @@ use crate::local::{CANNOT_CATCH_UP, DataState, LifeEvent, OLDER_COPY};
 
 /// A condition that keeps a node from serving clients, with its explanation for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Hold {
+pub enum Blocker {
     /// Another cluster has a member at this node's address or name.
     OtherCluster(String),
     /// The data directory was restored from an older copy, and has not caught up.
@@ -17,7 +17,7 @@ pub enum Hold {
     Upgrade(String),
 }
 
-impl Hold {
+impl Blocker {
     /// The finding, and its remedy.
     pub fn reason(&self) -> &str {
         match self {
@@ -29,15 +29,15 @@ impl Hold {
 
 impl Membership {
     /// The reason why this node is kept from serving, if there is one.
-    pub(crate) fn hold(&self) -> Option<Hold> {
+    pub(crate) fn blocker(&self) -> Option<Blocker> {
         if let Some(reason) = self.other_cluster.conflict() {
-            Some(Hold::OtherCluster(reason))
+            Some(Blocker::OtherCluster(reason))
         } else if self.cannot_catch_up() {
-            Some(Hold::OlderCopy(CANNOT_CATCH_UP))
+            Some(Blocker::OlderCopy(CANNOT_CATCH_UP))
         } else if self.local.volume.is_older_copy() {
-            Some(Hold::OlderCopy(OLDER_COPY))
+            Some(Blocker::OlderCopy(OLDER_COPY))
         } else {
-            self.upgrade_obstacle().map(Hold::Upgrade)
+            self.upgrade_obstacle().map(Blocker::Upgrade)
         }
     }
 

@@ -1,7 +1,8 @@
 //! Holds publishes back that would overtake earlier ones, or whose route only other nodes know.
 //!
 //! A client sends a retained `state` and then a plain `event`. The state is stored before it is
-//! routed, so the event is *held* until that is done. Held messages leave strictly in their order.
+//! routed, so the event is *pending* until that is done. Pending messages leave strictly in their
+//! order.
 //!
 //! A *run* is a sequence of messages that are published together. A persistent session's QoS 2
 //! message is *kept* in its shard (its Raft group) until PUBREL *releases* it into the shard's
@@ -21,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::answers::conclude;
 use super::order::CONFIRM_TIMEOUT;
-use super::{HeldPublish, Publishing};
+use super::{PendingPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::observe::metrics::Overtaking;
 use crate::routing::distribute::{PublishedMessage, RoutingResult};
@@ -37,7 +38,7 @@ pub(super) struct Summary {
     topic: TopicName,
 }
 
-/// The step that all held messages wait for.
+/// The step that all pending messages wait for.
 pub(super) enum Wait {
     Run(RetainedRun),
     Lookup(RouteLookup),
@@ -80,13 +81,13 @@ impl RetainedRun {
     }
 }
 
-/// A look-up of routes on other nodes, for the first held messages.
+/// A look-up of routes on other nodes, for the first pending messages.
 pub(super) struct RouteLookup {
     messages: usize,
     routes: BoxFuture<'static, LookedUp>,
 }
 
-impl HeldPublish {
+impl PendingPublish {
     /// The node that stores and routes this retained message without a claim, unless it is this
     /// one.
     pub(super) fn leader(&self, shards: &Shards) -> Option<NodeId> {
@@ -131,7 +132,7 @@ impl Publishing {
 
     /// Whether a new message has to wait for earlier ones.
     pub(super) fn is_publishing(&self) -> bool {
-        self.work.wait.is_some() || self.work.pipeline.is_some() || !self.work.held.is_empty()
+        self.work.wait.is_some() || self.work.pipeline.is_some() || !self.work.pending.is_empty()
     }
 
     /// Whether retained messages are being stored or routed.
@@ -140,32 +141,32 @@ impl Publishing {
             || matches!(self.work.wait.as_deref(), Some(Wait::Run(run)) if !run.messages.is_empty())
     }
 
-    pub(super) fn hold(&mut self, mut publish: HeldPublish) {
-        let last = self.work.held.back();
+    pub(super) fn add_pending(&mut self, mut publish: PendingPublish) {
+        let last = self.work.pending.back();
         publish.has_queued =
             self.has_run() || last.is_some_and(|last| !last.message.retain || publish.follows_qos_0);
-        self.work.held.push_back(publish);
+        self.work.pending.push_back(publish);
     }
 
-    pub(crate) fn held_messages(&self) -> usize {
-        self.work.held.len()
+    pub(crate) fn pending_messages(&self) -> usize {
+        self.work.pending.len()
     }
 
-    /// Whether messages are held or being stored. A SUBSCRIBE and a takeover wait for them.
+    /// Whether messages are pending or being stored. A SUBSCRIBE and a takeover wait for them.
     pub(crate) fn has_unpublished(&self) -> bool {
-        !self.work.held.is_empty() || self.has_run()
+        !self.work.pending.is_empty() || self.has_run()
     }
 
-    /// Counts the QoS 0 messages that are still held when the connection ends. For the others,
+    /// Counts the QoS 0 messages that are still pending when the connection ends. For the others,
     /// the client misses an acknowledgement. Messages that are on their way may be overtaken.
     pub(crate) fn count_abandoned(&self, client: &Client) {
-        let abandoned = self.work.held.iter().filter(|held| held.packet_id.is_none());
+        let abandoned = self.work.pending.iter().filter(|one| one.packet_id.is_none());
         let metrics = &client.node.metrics;
         metrics.dropped(QoS::AtMostOnce, abandoned.count());
         let mut is_under_way = self.work.batches_under_way > 0 || self.work.pipeline.is_some();
         match self.work.wait.as_deref() {
             Some(Wait::Run(run)) if run.outbox.is_some() => {
-                let abandoned = run.messages.iter().filter(|held| held.packet_id.is_none());
+                let abandoned = run.messages.iter().filter(|one| one.packet_id.is_none());
                 metrics.dropped(QoS::AtMostOnce, abandoned.count());
             }
             Some(Wait::Run(_)) => is_under_way = true,
@@ -184,8 +185,8 @@ impl Publishing {
         self.order.follows_outbox = number > 0;
     }
 
-    /// Publishes held messages in their order, as far as possible now.
-    pub(crate) fn poll_held(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
+    /// Publishes pending messages in their order, as far as possible now.
+    pub(crate) fn poll_pending(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
         let mut any = false;
         loop {
             if self.work.wait.is_some() {
@@ -200,10 +201,10 @@ impl Publishing {
                     return Ok(any);
                 }
             }
-            if self.work.held.is_empty() {
+            if self.work.pending.is_empty() {
                 // Wakes a SUBSCRIBE that waits.
                 self.work.caught_up = None;
-                self.work.held.shrink_to_fit();
+                self.work.pending.shrink_to_fit();
                 return Ok(any);
             }
             if self.fills_entries() || !self.advance_first(client) {
@@ -234,10 +235,10 @@ impl Publishing {
         Poll::Ready(Ok(()))
     }
 
-    /// Publishes the first held message, or begins a wait for it. Returns false if it waits for
+    /// Publishes the first pending message, or begins a wait for it. Returns false if it waits for
     /// answers in the mailbox.
     fn advance_first(&mut self, client: &mut Client) -> bool {
-        let Some(first) = self.work.held.front() else {
+        let Some(first) = self.work.pending.front() else {
             return false;
         };
         let is_retained = first.message.retain;
@@ -254,7 +255,7 @@ impl Publishing {
             if follows_qos_0 && has_unanswered {
                 return false;
             }
-            if let Some(first) = self.work.held.pop_front() {
+            if let Some(first) = self.work.pending.pop_front() {
                 self.keep(&client.handle, &first);
             }
             return true;
@@ -295,13 +296,13 @@ impl Publishing {
 
     /// Takes the leading retained messages that take the same path to each subscriber: they have
     /// one leader, and either all or none of them have QoS 0. The run ends once it fills an entry.
-    fn take_retained_run(&mut self, shards: &Shards) -> Vec<HeldPublish> {
-        let path = |held: &HeldPublish| (held.leader(shards), held.message.qos == QoS::AtMostOnce);
+    fn take_retained_run(&mut self, shards: &Shards) -> Vec<PendingPublish> {
+        let path = |one: &PendingPublish| (one.leader(shards), one.message.qos == QoS::AtMostOnce);
         let mut retained = self
             .work
-            .held
+            .pending
             .iter()
-            .take_while(|held| held.message.retain && !held.is_kept)
+            .take_while(|one| one.message.retain && !one.is_kept)
             .map(path);
         let first = retained.next();
         let mut length = 1 + retained.take_while(|next| Some(*next) == first).count();
@@ -309,36 +310,36 @@ impl Publishing {
             (length, _) = self.fill_entry(shards, length);
         }
         self.work.is_contested = false;
-        self.work.held.drain(..length).collect()
+        self.work.pending.drain(..length).collect()
     }
 
-    /// The number of held messages, up to `length`, that fill an entry, and their deliveries.
+    /// The number of pending messages, up to `length`, that fill an entry, and their deliveries.
     pub(super) fn fill_entry(&self, shards: &Shards, length: usize) -> (usize, usize) {
         let mut deliveries = 0;
-        let last = self.work.held.range(..length).position(|held| {
-            if held.message.qos > QoS::AtMostOnce && !self.work.is_ending {
-                deliveries += shards.fan_out(held.message.publication.topic().as_str());
+        let last = self.work.pending.range(..length).position(|one| {
+            if one.message.qos > QoS::AtMostOnce && !self.work.is_ending {
+                deliveries += shards.fan_out(one.message.publication.topic().as_str());
             }
             deliveries >= DELIVERIES_MAX
         });
         (last.map_or(length, |last| last + 1), deliveries)
     }
 
-    /// Routes the first held message. If its route is not known here, begins a look-up for all
+    /// Routes the first pending message. If its route is not known here, begins a look-up for all
     /// messages that wait for nothing else.
     fn route_first(&mut self, client: &mut Client) {
-        let Some(first) = self.work.held.pop_front() else {
+        let Some(first) = self.work.pending.pop_front() else {
             return;
         };
         if let Some(route) = self.known_route(client, first.message.publication.topic()) {
             return self.route(client, first.message, first.packet_id, first.position, route);
         }
-        let is_free = |held: &&HeldPublish| held.is_plain() && !self.follows_qos_2(&held.message);
+        let is_free = |one: &&PendingPublish| one.is_plain() && !self.follows_qos_2(&one.message);
         let run = [&first]
             .into_iter()
-            .chain(self.work.held.iter().take_while(is_free));
-        let topics: Vec<_> = run.map(|held| held.message.publication.topic().clone()).collect();
-        self.work.held.push_front(first);
+            .chain(self.work.pending.iter().take_while(is_free));
+        let topics: Vec<_> = run.map(|one| one.message.publication.topic().clone()).collect();
+        self.work.pending.push_front(first);
         let dispatcher = Arc::clone(&client.node.dispatcher);
         self.work.wait = Some(Box::new(Wait::Lookup(RouteLookup {
             messages: topics.len(),
@@ -346,7 +347,7 @@ impl Publishing {
         })));
     }
 
-    /// Routes the first held messages. One without a route fails.
+    /// Routes the first pending messages. One without a route fails.
     fn route_looked_up(
         &mut self,
         client: &mut Client,
@@ -354,27 +355,27 @@ impl Publishing {
         routes: &LookedUp,
     ) -> Result<(), End> {
         for _ in 0..messages {
-            let Some(held) = self.work.held.pop_front() else {
+            let Some(one) = self.work.pending.pop_front() else {
                 break;
             };
-            match routes.get(held.message.publication.topic()) {
-                Some(route) => self.route(client, held.message, held.packet_id, held.position, route),
-                None => self.published(client, held.summary(), RoutingResult::UNCONFIRMED)?,
+            match routes.get(one.message.publication.topic()) {
+                Some(route) => self.route(client, one.message, one.packet_id, one.position, route),
+                None => self.published(client, one.summary(), RoutingResult::UNCONFIRMED)?,
             }
         }
         Ok(())
     }
 
     /// Publishes retained messages once the outbox has sent the client's messages up to `behind`.
-    fn publish_run(&mut self, client: &Client, run: Vec<HeldPublish>, behind: u64) {
+    fn publish_run(&mut self, client: &Client, run: Vec<PendingPublish>, behind: u64) {
         let client_id: Arc<str> = (&**client.id()).into();
-        let messages = run.iter().map(HeldPublish::summary).collect();
+        let messages = run.iter().map(PendingPublish::summary).collect();
         self.order.has_earlier |= behind > 0;
-        let retained = run.into_iter().map(|held| RetainedPublish {
-            may_sync_later: held.message.qos == QoS::AtMostOnce,
-            stored: held.stored(&client_id),
+        let retained = run.into_iter().map(|one| RetainedPublish {
+            may_sync_later: one.message.qos == QoS::AtMostOnce,
+            stored: one.stored(&client_id),
             role: self.patience.role(),
-            published: self.hand_off(client, &client_id, held),
+            published: self.hand_off(client, &client_id, one),
         });
         let retained: Vec<_> = retained.collect();
         let dispatcher = Arc::clone(&client.node.dispatcher);
@@ -396,17 +397,17 @@ impl Publishing {
         &mut self,
         client: &Client,
         client_id: &Arc<str>,
-        held: HeldPublish,
+        publish: PendingPublish,
     ) -> PublishedMessage {
-        self.order.has_earlier |= held.message.qos > QoS::AtMostOnce;
+        self.order.has_earlier |= publish.message.qos > QoS::AtMostOnce;
         self.note_login(client);
         PublishedMessage {
             publisher: Arc::clone(client_id),
             login: self.work.publisher(client).login.clone(),
             follows: self.order.has_earlier || self.work.publisher(client).follows_earlier(),
-            follows_backlog: self.follows_backlog(&client.node, &held.message),
-            position: held.position,
-            message: held.message,
+            follows_backlog: self.follows_backlog(&client.node, &publish.message),
+            position: publish.position,
+            message: publish.message,
             source: None,
             is_unordered: false,
             fence: None,
