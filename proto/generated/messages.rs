@@ -213,7 +213,7 @@ pub struct Fence {
     /// The stream's `runner_epoch`.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// The integration keeps a message that no queue takes. Shards learn it from `Append.is_kept`.
+    /// The integration keeps a message that no queue takes. Shards learn it from `Append.is_returnable`.
     #[prost(bool, tag = "3")]
     pub keeps_refused: bool,
 }
@@ -2051,7 +2051,7 @@ pub struct Append {
     /// The publisher keeps the message if no queue takes it. At its only destination, such a refusal
     /// is no drop, and has no receipt.
     #[prost(bool, tag = "16")]
-    pub is_kept: bool,
+    pub is_returnable: bool,
     /// The hash of the id of a command that may be repeated.
     #[prost(fixed64, optional, tag = "17")]
     pub repeatable_command: ::core::option::Option<u64>,
@@ -2464,7 +2464,7 @@ pub struct Appended {
     /// Sessions that were left out because of `Append.fair_share`.
     #[prost(uint32, tag = "3")]
     pub above_share: u32,
-    /// With `Append.is_kept`: no session has taken the message, and none of them is connected.
+    /// With `Append.is_returnable`: no session has taken the message, and none of them is connected.
     #[prost(bool, tag = "4")]
     pub are_absent: bool,
 }

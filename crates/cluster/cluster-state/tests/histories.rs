@@ -181,7 +181,7 @@ fn append() -> impl Strategy<Value = Command> {
                     times_waiting,
                     is_only_destination,
                     copy_per_identifier,
-                    is_kept,
+                    is_returnable,
                     is_repeatable,
                 ],
                 tracking,
@@ -189,7 +189,7 @@ fn append() -> impl Strategy<Value = Command> {
             )| {
                 Command::Append(Append {
                     fair_share,
-                    is_kept,
+                    is_returnable,
                     repeatable_command: is_repeatable.then_some(1),
                     source_gaps: None,
                     is_borrowed: false,

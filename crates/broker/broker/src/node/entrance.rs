@@ -88,8 +88,9 @@ struct Terms<'a> {
 /// The room that a message needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RoomCheck {
-    /// Room for each copy on its route. `is_kept`: it has QoS 2, and is stored until its PUBREL.
-    Routed { is_kept: bool },
+    /// Room for each copy on its route. `awaits_pubrel`: it has QoS 2, and is stored until its
+    /// PUBREL.
+    Routed { awaits_pubrel: bool },
     /// Room for its retained copy only.
     Unrouted,
     /// None.
@@ -105,7 +106,7 @@ impl<'a> Source<'a> {
     fn terms(self, message: &LiveMessage, owner: Option<&'a Owner>) -> Terms<'a> {
         let usual = Terms {
             tenant_quota: None,
-            room: RoomCheck::Routed { is_kept: false },
+            room: RoomCheck::Routed { awaits_pubrel: false },
             owner,
             accepted_ms: None,
         };
@@ -116,7 +117,7 @@ impl<'a> Source<'a> {
             } => Terms {
                 tenant_quota: TenantQuota::of(tenant, 1),
                 room: RoomCheck::Routed {
-                    is_kept: is_persistent && message.qos == QoS::ExactlyOnce,
+                    awaits_pubrel: is_persistent && message.qos == QoS::ExactlyOnce,
                 },
                 ..usual
             },
@@ -186,16 +187,16 @@ impl Node {
         mut route: impl FnMut() -> Arc<Route>,
     ) -> Attempt {
         let terms = source.terms(message, owner);
-        let RoomCheck::Routed { is_kept } = terms.room else {
+        let RoomCheck::Routed { awaits_pubrel } = terms.room else {
             return Attempt::Waits { for_room: true };
         };
-        let for_room = !self.has_ample_room(message) && self.needs_room(message, &route(), is_kept);
+        let for_room = !self.has_ample_room(message) && self.needs_room(message, &route(), awaits_pubrel);
         let is_uncounted = |owner| !self.uncounted(&[message], owner).is_empty();
         if for_room || terms.owner.is_some_and(is_uncounted) {
             return Attempt::Waits { for_room };
         }
         if let Some(quota) = terms.tenant_quota
-            && self.may_be_stored(message, &route(), is_kept)
+            && self.may_be_stored(message, &route(), awaits_pubrel)
             && !self.admit_stored_at_once(quota, message)
         {
             return Attempt::Waits { for_room };

@@ -339,7 +339,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             repeatable_command = id_of(&pending.message.publication).map(|id| cluster::hash_of(&id));
         }
         let append = cluster::command(Command::Append(proto::Append {
-            is_kept: self.keeps_refused(),
+            is_returnable: self.keeps_refused(),
             repeatable_command,
             tracking: tracking.into(),
             times_waiting: tracking != Tracking::None,
@@ -749,7 +749,7 @@ mod tests {
         };
         let mut command = from_stored(&message("app", "door", "open", 1).publication.unwrap()).unwrap();
         assert_eq!(charged_bytes(command.clone()), command.publication.size());
-        node.wait_for_kept(&mut command).await.unwrap();
+        node.wait_to_store_unreleased(&mut command).await.unwrap();
         assert_eq!(charged_bytes(command), 0);
     }
 

@@ -89,7 +89,7 @@ impl ShardState {
         };
         let is_expired = is_past(publication.expires_at_ms, context.now_ms);
         let is_refused_by_all =
-            command.is_kept && !is_expired && self.is_refused_by_all(&matches, &publication, options);
+            command.is_returnable && !is_expired && self.is_refused_by_all(&matches, &publication, options);
         let mut counts = if is_barred && matches.is_empty() {
             Appended::default()
         } else if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {

@@ -198,9 +198,9 @@ impl ShardState {
         let mut response = match self.repeated(context, &command) {
             Some(response) => response,
             None => {
-                let (repeats_count, is_kept) = match &command {
+                let (repeats_count, is_returnable) = match &command {
                     Command::Partition(command) => (command.repeats_count, false),
-                    Command::Append(append) => (append.fair_share.is_some(), append.is_kept),
+                    Command::Append(append) => (append.fair_share.is_some(), append.is_returnable),
                     _ => (false, false),
                 };
                 let response = if fence.is_none_or(|fence| self.fences.admit(&fence)) {
@@ -208,8 +208,8 @@ impl ShardState {
                 } else {
                     answer::rejected(Reason::Fenced)
                 };
-                // The publisher of a kept message has to learn of a refusal.
-                let repeats_count = repeats_count || is_kept && answer::is_untaken(&response);
+                // The publisher of a returnable message has to learn of a refusal.
+                let repeats_count = repeats_count || is_returnable && answer::is_untaken(&response);
                 self.origins.note(context.command, &response, repeats_count);
                 response
             }

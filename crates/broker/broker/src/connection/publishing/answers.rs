@@ -167,12 +167,12 @@ impl Publishing {
 
     /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
     /// it on, once.
-    pub(super) fn keep(&mut self, handle: &SessionHandle, publish: &PendingPublish) {
+    pub(super) fn store_unreleased(&mut self, handle: &SessionHandle, publish: &PendingPublish) {
         let Some(packet_id) = publish.packet_id else {
             return;
         };
         let topic = publish.message.publication.topic();
-        self.order.note_kept(packet_id, topic, self.has_released());
+        self.order.note_unreleased(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);
         let publication = publish.position.stamp(publish.stored(handle.client()));
         let size = Size::new(publish.message.uncharged_bytes() as u64, 0);

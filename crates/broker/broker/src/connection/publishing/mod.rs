@@ -110,7 +110,7 @@ pub(super) struct PendingPublish {
     /// Whether this message has QoS 1 or 2, and the message before it has QoS 0.
     follows_qos_0: bool,
     /// Whether this message has QoS 2, and the session's shard keeps it until its PUBREL.
-    is_kept: bool,
+    awaits_pubrel: bool,
     /// Whether this message arrived behind a run, or behind a pending message that takes another
     /// path.
     has_queued: bool,
@@ -289,7 +289,7 @@ impl Publishing {
         if client.node.check_text(client.id(), &publish.message).is_err() {
             return refuse_text(client, &publish);
         }
-        publish.is_kept = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
+        publish.awaits_pubrel = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
         let source = Source::Client {
             tenant: client.access.tenant.as_deref(),
             is_persistent: client.session.is_durable(),
@@ -326,8 +326,8 @@ impl Publishing {
             return refuse_to_store(client, publish.packet_id, topic, cause);
         }
         self.order.place(&client.handle, &mut publish);
-        if publish.is_kept && !publish.follows_qos_0 && self.work.pending.is_empty() {
-            self.keep(&client.handle, &publish);
+        if publish.awaits_pubrel && !publish.follows_qos_0 && self.work.pending.is_empty() {
+            self.store_unreleased(&client.handle, &publish);
             return Ok(());
         }
         let waits = !publish.is_plain() || self.is_publishing() || self.follows_qos_2(&publish.message);
@@ -472,14 +472,14 @@ impl PendingPublish {
             owner: None,
             position: Position::default(),
             follows_qos_0: false,
-            is_kept: false,
+            awaits_pubrel: false,
             has_queued: false,
         }
     }
 
     /// Whether the message is routed from here, on the same path as the message before it.
     fn is_plain(&self) -> bool {
-        !self.message.retain && !self.is_kept && !self.follows_qos_0
+        !self.message.retain && !self.awaits_pubrel && !self.follows_qos_0
     }
 
     fn stored(&self, client_id: &str) -> proto::Publication {

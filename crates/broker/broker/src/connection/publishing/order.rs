@@ -3,8 +3,9 @@
 //! QoS 0 goes straight to other nodes, while QoS 1 may go through a shard (a Raft group). So a
 //! QoS 1 message waits until those nodes have confirmed the QoS 0 messages before it.
 //!
-//! A persistent session's QoS 2 message is *kept* in its shard until PUBREL *releases* it into the
-//! shard's *outbox*. It is released early if a later message on its topic would overtake it.
+//! A persistent session's QoS 2 message stays *unreleased* in its shard until PUBREL *releases* it
+//! into the shard's *outbox*. It is released early if a later message on its topic would overtake
+//! it.
 //!
 //! A shared subscription (a *group*) may store messages above QoS 0 in a *backlog*. Their topics
 //! are remembered here, so that later QoS 0 messages can follow them.
@@ -107,7 +108,7 @@ impl Order {
     }
 
     /// `has_released` is true if earlier QoS 2 messages may be in the outbox.
-    pub(super) fn note_kept(&mut self, packet_id: PacketId, topic: &TopicName, has_released: bool) {
+    pub(super) fn note_unreleased(&mut self, packet_id: PacketId, topic: &TopicName, has_released: bool) {
         let under_way = self.under_way.get_or_insert_default();
         if !has_released && under_way.unreleased.is_empty() {
             under_way.qos_2_topics = 0;
@@ -126,7 +127,7 @@ impl Order {
         }
     }
 
-    /// Whether a kept or released QoS 2 message may have this topic.
+    /// Whether a QoS 2 message in the shard, released or not, may have this topic.
     pub(super) fn may_have_qos_2(&self, topic: &TopicName) -> bool {
         let under_way = self.under_way.as_ref();
         under_way.is_some_and(|under_way| under_way.qos_2_topics & topic_bit(topic) != 0)
@@ -240,7 +241,7 @@ pub(super) fn inbound_command(
     })
 }
 
-/// The command that moves a kept message to the outbox.
+/// The command that moves an unreleased message to the outbox.
 pub(super) fn release_command(handle: &SessionHandle, packet_id: PacketId) -> Command {
     Command::Release(proto::Release {
         client: handle.client().to_string(),

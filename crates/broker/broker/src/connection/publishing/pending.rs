@@ -5,9 +5,9 @@
 //! order.
 //!
 //! A *run* is a sequence of messages that are published together. A persistent session's QoS 2
-//! message is *kept* in its shard (its Raft group) until PUBREL *releases* it into the shard's
-//! *outbox*, which also sends wills. Messages *fill an entry* of the shard's log when they cause
-//! `DELIVERIES_MAX` deliveries.
+//! message stays *unreleased* in its shard (its Raft group) until PUBREL *releases* it into the
+//! shard's *outbox*, which also sends wills. Messages *fill an entry* of the shard's log when they
+//! cause `DELIVERIES_MAX` deliveries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -242,7 +242,7 @@ impl Publishing {
             return false;
         };
         let is_retained = first.message.retain;
-        let is_kept = first.is_kept;
+        let awaits_pubrel = first.awaits_pubrel;
         let follows_qos_0 = first.follows_qos_0;
         let follows_qos_2 = is_retained || self.follows_qos_2(&first.message);
         let shares_topic = is_retained || self.order.may_have_qos_2(first.message.publication.topic());
@@ -250,13 +250,13 @@ impl Publishing {
             return true;
         }
         let has_unanswered = self.work.batches_under_way > 0;
-        if is_kept {
+        if awaits_pubrel {
             // A stream may still be storing the QoS 0 messages, which have no PUBACK to wait for.
             if follows_qos_0 && has_unanswered {
                 return false;
             }
             if let Some(first) = self.work.pending.pop_front() {
-                self.keep(&client.handle, &first);
+                self.store_unreleased(&client.handle, &first);
             }
             return true;
         }
@@ -302,7 +302,7 @@ impl Publishing {
             .work
             .pending
             .iter()
-            .take_while(|one| one.message.retain && !one.is_kept)
+            .take_while(|one| one.message.retain && !one.awaits_pubrel)
             .map(path);
         let first = retained.next();
         let mut length = 1 + retained.take_while(|next| Some(*next) == first).count();

@@ -112,7 +112,12 @@ impl Publishing {
             return false;
         }
         let shards = client.handle.shards();
-        let length = self.work.pending.iter().take_while(|one| !one.is_kept).count();
+        let length = self
+            .work
+            .pending
+            .iter()
+            .take_while(|one| !one.awaits_pubrel)
+            .count();
         let retained = self.work.pending.range(..length).filter(|one| one.message.retain);
         if !needs_claim(shards, retained) {
             return false;

@@ -32,30 +32,30 @@ impl Node {
             || message.frees_room()
     }
 
-    /// Whether a message with this route needs `wait_for_room`, while room is not ample. `is_kept`:
-    /// it has QoS 2, and is acknowledged before it is routed.
-    pub(super) fn needs_room(&self, message: &LiveMessage, route: &Route, is_kept: bool) -> bool {
+    /// Whether a message with this route needs `wait_for_room`, while room is not ample.
+    /// `awaits_pubrel`: it has QoS 2, and is acknowledged before it is routed.
+    pub(super) fn needs_room(&self, message: &LiveMessage, route: &Route, awaits_pubrel: bool) -> bool {
         if self.cluster.room().is_ample(message.publication.size() as u64) {
-            self.asks_shards_first(message, route, is_kept)
+            self.asks_shards_first(message, route, awaits_pubrel)
         } else {
-            self.may_be_stored(message, route, is_kept)
+            self.may_be_stored(message, route, awaits_pubrel)
         }
     }
 
     /// Whether a message with this route, or a receipt about it, may be stored anywhere.
-    pub(super) fn may_be_stored(&self, message: &LiveMessage, route: &Route, is_kept: bool) -> bool {
-        is_kept
+    pub(super) fn may_be_stored(&self, message: &LiveMessage, route: &Route, awaits_pubrel: bool) -> bool {
+        awaits_pubrel
             || message.has_owner()
             || route.may_store(message.qos)
             || self.dispatcher.tracked.covers(message)
     }
 
-    /// Whether the shards are asked about fair shares before they get a message. A kept message
-    /// cannot be refused later. A broadcast can, but each shard would count its copies as dropped:
-    /// that is worth a question only if it needs no other node.
-    fn asks_shards_first(&self, message: &LiveMessage, route: &Route, is_kept: bool) -> bool {
+    /// Whether the shards are asked about fair shares before they get a message. An unreleased
+    /// message cannot be refused later. A broadcast can, but each shard would count its copies as
+    /// dropped: that is worth a question only if it needs no other node.
+    fn asks_shards_first(&self, message: &LiveMessage, route: &Route, awaits_pubrel: bool) -> bool {
         let is_broadcast = route.queue_copies(message.qos) > 1 && route.has_only_queues();
-        is_kept || is_broadcast && self.cluster.shards().are_all_here()
+        awaits_pubrel || is_broadcast && self.cluster.shards().are_all_here()
     }
 
     /// Waits until the cluster can store a message, if anybody stores it. `may_store` has to follow,
@@ -71,8 +71,8 @@ impl Node {
         let room = self.cluster.room();
         let bytes = message.publication.size();
         let turn = match check {
-            RoomCheck::Routed { is_kept } => {
-                let waited = self.wait_to_store(message, is_kept).await;
+            RoomCheck::Routed { awaits_pubrel } => {
+                let waited = self.wait_to_store(message, awaits_pubrel).await;
                 // Streams drop such a message if they have to, and its other receivers still get it.
                 let may_be_dropped = message.qos == QoS::AtMostOnce && !message.has_owner();
                 return if may_be_dropped { Ok(()) } else { waited };
@@ -90,11 +90,11 @@ impl Node {
 
     /// Takes the slow way for a message that is stored until its PUBREL.
     #[cfg(test)]
-    pub(crate) async fn wait_for_kept(&self, message: &mut LiveMessage) -> Result<(), NotStored> {
+    pub(crate) async fn wait_to_store_unreleased(&self, message: &mut LiveMessage) -> Result<(), NotStored> {
         self.wait_to_store(message, true).await
     }
 
-    async fn wait_to_store(&self, message: &mut LiveMessage, is_kept: bool) -> Result<(), NotStored> {
+    async fn wait_to_store(&self, message: &mut LiveMessage, awaits_pubrel: bool) -> Result<(), NotStored> {
         let room = self.cluster.room();
         let topic = message.publication.topic();
         let route = match message.timer {
@@ -107,7 +107,7 @@ impl Node {
         let queues = route.queue_copies(message.qos) + usize::from(is_reported);
         let copies = queues
             + route.streams_for(message.qos).count()
-            + usize::from(is_kept)
+            + usize::from(awaits_pubrel)
             + usize::from(message.has_owner());
         if copies == 0 {
             return Ok(());
@@ -115,7 +115,7 @@ impl Node {
         let mut streams = route.streams_for(message.qos);
         let fills_stream =
             message.qos > QoS::AtMostOnce && streams.any(|stream| !room.is_rotating(stream.id));
-        let grows = is_kept || queues > 0 || fills_stream;
+        let grows = awaits_pubrel || queues > 0 || fills_stream;
         let lacking = || match **room.verdict() {
             verdict if verdict.is_exhausted => Some(Resource::Disk),
             verdict => verdict.refuses_messages.filter(|_| grows),
@@ -134,7 +134,7 @@ impl Node {
             Err(lacking) if room.fits(size) => return Err(NotStored::Behind(lacking.into())),
             Err(lacking) => return Err(NotStored::Refused(lacking.into())),
         }
-        if self.asks_shards_first(message, &route, is_kept)
+        if self.asks_shards_first(message, &route, awaits_pubrel)
             && self.is_only_above_shares(message, &route).await
         {
             return Err(NotStored::Refused(Limited::FairShare));

@@ -96,7 +96,7 @@ impl Node {
         // These wait in their session, wherever they go afterwards.
         let is_stored_first = matches!(
             room,
-            RoomCheck::Routed { is_kept: true } | RoomCheck::LargeWill { .. }
+            RoomCheck::Routed { awaits_pubrel: true } | RoomCheck::LargeWill { .. }
         );
         let is_deletion = message.frees_room() && message.publication.size() <= DELETION_BYTES_MAX;
         if is_stored_first && !is_deletion {
