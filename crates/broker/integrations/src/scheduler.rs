@@ -172,12 +172,12 @@ impl BatchScheduler {
             Track::Quarantine => is_ready && self.has_quarantined,
             Track::Retry => self.failures.values().any(|retry| retry.due <= now),
         };
-        let is_admitted = breaker.admits(state.failed_at, now);
+        let is_retry_allowed = breaker.allows_retry(state.failed_at, now);
         if track == Track::Main && self.has_tenants {
             let has_room = state.in_flight.len() < TENANTS_IN_FLIGHT_MAX;
-            return has_work && has_room && (is_admitted || state.failing_tenant.is_some());
+            return has_work && has_room && (is_retry_allowed || state.failing_tenant.is_some());
         }
-        has_work && state.in_flight.is_empty() && is_admitted
+        has_work && state.in_flight.is_empty() && is_retry_allowed
     }
 
     /// Chooses a track's next batch, and marks it as in flight. Call [`Self::may_send`] first.
@@ -219,7 +219,7 @@ impl BatchScheduler {
     /// The tenant with the oldest message for the main track, of those that may send a batch.
     fn next_tenant(&self, now: Instant, breaker: &Breaker) -> Option<TenantKey> {
         let main = &self.tracks[Track::Main as usize];
-        let is_backing_off = !breaker.admits(main.failed_at, now);
+        let is_backing_off = !breaker.allows_retry(main.failed_at, now);
         let may_send = |tenant| {
             !(main.in_flight.contains_key(&tenant) || is_backing_off && main.failing_tenant == Some(tenant))
         };

@@ -15,7 +15,7 @@ pub struct Fences(BTreeMap<u64, u64>);
 
 impl Fences {
     /// Whether a message with this token may pass. If so, all earlier tokens are refused from now on.
-    pub fn admit(&mut self, fence: &Fence) -> bool {
+    pub fn accept(&mut self, fence: &Fence) -> bool {
         let highest = self.0.entry(fence.stream).or_default();
         if fence.epoch < *highest {
             return false;
@@ -58,18 +58,18 @@ mod tests {
     #[test]
     fn only_a_later_epoch_of_the_same_stream_refuses_a_token() {
         let mut fences = Fences::default();
-        assert!(fences.admit(&fence(1, 5)) && fences.admit(&fence(2, 9)) && fences.admit(&fence(1, 5)));
-        assert!(fences.admit(&fence(1, 7)));
-        assert!(!Fences::restore(&fences.encode()).admit(&fence(1, 5)));
+        assert!(fences.accept(&fence(1, 5)) && fences.accept(&fence(2, 9)) && fences.accept(&fence(1, 5)));
+        assert!(fences.accept(&fence(1, 7)));
+        assert!(!Fences::restore(&fences.encode()).accept(&fence(1, 5)));
     }
 
     #[test]
     fn the_oldest_token_is_forgotten_at_the_limit() {
         let mut fences = Fences::default();
         for stream in 0..=STREAMS_MAX as u64 {
-            assert!(fences.admit(&fence(stream, stream + 10)));
+            assert!(fences.accept(&fence(stream, stream + 10)));
         }
         assert_eq!(fences.encode().len(), STREAMS_MAX);
-        assert!(!fences.admit(&fence(1, 1)) && fences.admit(&fence(0, 1)));
+        assert!(!fences.accept(&fence(1, 1)) && fences.accept(&fence(0, 1)));
     }
 }

@@ -49,7 +49,7 @@ pub(crate) struct Health {
     reports: Mutex<BTreeMap<NodeId, (Instant, HealthReport)>>,
     /// The renewals that each member has sent to this node since the last observation.
     renewals: Mutex<BTreeMap<NodeId, u64>>,
-    /// The times at which this node has recently admitted members.
+    /// The times at which this node has recently let members join.
     joined: Mutex<BTreeMap<NodeId, Instant>>,
 }
 

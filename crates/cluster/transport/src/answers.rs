@@ -129,7 +129,7 @@ struct Calls {
 
 impl Answering {
     /// The responses to an accepted opening.
-    pub(crate) fn admitted(
+    pub(crate) fn accepted(
         requests: Streaming<CallRequest>,
         from: Introduction,
         service: Arc<dyn PeerService>,

@@ -41,8 +41,8 @@ impl Endpoint {
         }
     }
 
-    fn admit(&self, opening: &Opening, caller: &Caller) -> Result<(), Failed> {
-        self.service.admit(opening, &caller.proof)?;
+    fn check_peer(&self, opening: &Opening, caller: &Caller) -> Result<(), Failed> {
+        self.service.check_peer(opening, &caller.proof)?;
         if let Some(node) = &opening.from {
             self.service
                 .seen(NodeId(node.node), &caller.from, &opening.sightings);
@@ -76,8 +76,8 @@ impl Peer for Endpoint {
             return Err(no_opening());
         };
         let from = introduction(&opening)?.clone();
-        Ok(Response::new(match self.admit(&opening, &caller) {
-            Ok(()) => Answering::admitted(
+        Ok(Response::new(match self.check_peer(&opening, &caller) {
+            Ok(()) => Answering::accepted(
                 requests,
                 from,
                 Arc::clone(&self.service),
@@ -101,10 +101,10 @@ impl Peer for Endpoint {
         };
         let opening = lane.opening.as_ref().ok_or_else(no_opening)?;
         introduction(opening)?;
-        Ok(Response::new(match self.admit(opening, &caller) {
+        Ok(Response::new(match self.check_peer(opening, &caller) {
             Ok(()) => {
                 let service = Arc::clone(&self.service);
-                Acknowledging::admitted(requests, lane, service, &self.received, &self.stop)
+                Acknowledging::accepted(requests, lane, service, &self.received, &self.stop)
             }
             Err(failed) => Acknowledging::refused(failed),
         }))

@@ -151,7 +151,7 @@ struct IncomingLane {
 
 impl Acknowledging {
     /// The responses to an accepted opening.
-    pub(crate) fn admitted(
+    pub(crate) fn accepted(
         requests: Streaming<ForwardRequest>,
         opening: LaneOpening,
         service: Arc<dyn PeerService>,
@@ -337,7 +337,7 @@ mod tests {
             Box::pin(async { AdoptResponse::default() })
         }
 
-        fn admit(&self, _opening: &Opening, _proof: &Proof) -> Result<(), Failed> {
+        fn check_peer(&self, _opening: &Opening, _proof: &Proof) -> Result<(), Failed> {
             Ok(())
         }
 

@@ -40,9 +40,9 @@ pub trait PeerService: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason for the refusal.
-    fn admit(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed>;
+    fn check_peer(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed>;
 
-    /// An admitted node connected from this address (`ip:port`), and has seen these others.
+    /// An accepted node connected from this address (`ip:port`), and has seen these others.
     fn seen(&self, node: NodeId, from: &str, others: &[Sighting]) {
         let _ = (node, from, others);
     }

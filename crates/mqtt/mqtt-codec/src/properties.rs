@@ -134,11 +134,11 @@ impl<'a> PropertyReader<'a> {
         }
         let byte = self.reader.u8()?;
         let id = PropertyId::from_byte(byte).ok_or(DecodeError::malformed("unknown property"))?;
-        self.admit(id)?;
+        self.check_allowed(id)?;
         id.read_value(&mut self.reader).map(Some)
     }
 
-    fn admit(&mut self, id: PropertyId) -> Result<(), DecodeError> {
+    fn check_allowed(&mut self, id: PropertyId) -> Result<(), DecodeError> {
         if !id.may_be_in(self.section, self.from_server) {
             return Err(match (self.section, id) {
                 // [MQTT-3.3.4-6]

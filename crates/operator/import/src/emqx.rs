@@ -93,7 +93,7 @@ fn with_configuration(
 ) -> anyhow::Result<Users> {
     let mut authentication = Authentication::read(node, files.users, output, findings)?;
     let mut listeners = listeners::convert(node, findings);
-    listeners.retain_mut(|listener| authentication.admit(node, listener, output, findings));
+    listeners.retain_mut(|listener| authentication.decide_login(node, listener, output, findings));
     limits::convert(&node.settings, &listeners, output, findings);
     limits::convert_delayed(&node.settings, output, findings);
     limits::convert_session_expiry(&listeners, output, findings);
@@ -117,13 +117,13 @@ fn with_configuration(
     if !authentication.has_logins() && checked.iter().any(is_open) {
         authorization.report_unverified_names(findings);
     }
-    let admits_nobody = !authentication.has_logins()
+    let accepts_nobody = !authentication.has_logins()
         && checked
             .iter()
             .all(|listener| !is_open(listener) && listener.lines.get("auth_order").is_none());
-    node.report_missing_includes(admits_nobody && unchecked.is_empty(), findings);
+    node.report_missing_includes(accepts_nobody && unchecked.is_empty(), findings);
     // Standard output has no room for a file, and without clients, the denial has no effect.
-    if !(authorization.is_missing && admits_nobody && destination == Destination::Configuration) {
+    if !(authorization.is_missing && accepts_nobody && destination == Destination::Configuration) {
         output.rules = authorization.text(
             &authentication.users,
             authentication.methods.are_external(),

@@ -12,7 +12,7 @@ use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath};
 
 use crate::fields::parse;
 use crate::rewritten::Rewritten;
-use crate::roles::{is_self_signed, may_sign, openssl_admits};
+use crate::roles::{is_self_signed, may_sign, openssl_accepts};
 use crate::signature::algorithms;
 use crate::{PemError, PemFile};
 
@@ -169,32 +169,32 @@ impl Authorities {
     /// CAs of the file to complete chains.
     ///
     /// # Errors
-    /// `CertDistrusted`: the path does not lead on to a root that admits it.
+    /// `CertDistrusted`: the path does not lead on to a root that accepts it.
     pub fn check_root(
         &self,
         presented: &[CertificateDer<'_>],
         path: &CertificatePath,
         time: UnixTime,
     ) -> Result<(), Error> {
-        let admits = |intermediates: Vec<CertificateDer<'_>>, anchor: &TrustAnchor<'_>| {
+        let accepts = |intermediates: Vec<CertificateDer<'_>>, anchor: &TrustAnchor<'_>| {
             // A renewed root has several certificates with the same anchor.
             let mut roots = iter::zip(&self.anchors, &self.signers).filter(|(known, _)| *known == anchor);
             roots.any(|(_, root)| {
                 let path = iter::once(&presented[0]).chain(&intermediates).chain([root]);
                 let path: Option<Vec<_>> = path.map(|der| parse(der)).collect();
-                path.is_some_and(|path| openssl_admits(&path, time.as_secs().cast_signed()))
+                path.is_some_and(|path| openssl_accepts(&path, time.as_secs().cast_signed()))
             })
         };
         let sent = path.intermediates.iter().map(|index| presented[*index].clone());
         let has_root = match path.anchor {
             None => parse(&presented[0]).is_some_and(|own| is_self_signed(&own)),
-            Some(index) if admits(sent.collect(), &self.anchors[index]) => true,
+            Some(index) if accepts(sent.collect(), &self.anchors[index]) => true,
             Some(_) => {
                 let all = [presented, &self.signers].concat();
                 let found = search(&all, &self.anchors, KeyUsage::client_auth(), time, |found| {
                     let intermediates = found.intermediate_certificates().map(webpki::Cert::der);
-                    let is_admitted = admits(intermediates.collect(), found.anchor());
-                    is_admitted.then_some(()).ok_or(Error::CertDistrusted)
+                    let is_accepted = accepts(intermediates.collect(), found.anchor());
+                    is_accepted.then_some(()).ok_or(Error::CertDistrusted)
                 });
                 found.is_ok()
             }

@@ -97,7 +97,7 @@ pub(crate) fn is_self_signed(certificate: &X509Certificate<'_>) -> bool {
 
 /// Whether OpenSSL accepts a path that webpki has verified: a client, its intermediate CAs, and a
 /// root.
-pub(crate) fn openssl_admits(path: &[X509Certificate<'_>], now_s: i64) -> bool {
+pub(crate) fn openssl_accepts(path: &[X509Certificate<'_>], now_s: i64) -> bool {
     let [client, intermediates @ .., root] = path else {
         return false;
     };

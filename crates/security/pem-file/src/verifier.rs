@@ -147,7 +147,7 @@ impl Verifier {
         if trusts_common_name && (!is_overridden || self.host_check != HostCheck::Host) {
             presented.push(fields.subject);
         }
-        // This also admits an address that is written as a DNS name.
+        // This also accepts an address that is written as a DNS name.
         if trusts_common_name && presented.iter().any(|name| name_matches(name, &expected)) {
             return Ok(());
         }

@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 4096;
 /// A principal that is too large gives an empty author, which still tells the will from a stored
 /// QoS 2 message. The rules then see only the session's user name and client id.
 pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
-    let principal = &access.admission.principal;
+    let principal = &access.login.principal;
     let topic = will.publication.topic();
     let is_allowed = principal.acl.as_ref().is_some_and(|acl| {
         let seen = access
@@ -183,7 +183,7 @@ mod tests {
     fn a_will_of_an_oversized_principal_has_an_empty_author() {
         let mut client = everything();
         client.groups = vec!["x".repeat(BYTES_MAX)];
-        let accepted = AcceptedLogin::new(client, crate::auth::AdmittedBy::Jwt);
+        let accepted = AcceptedLogin::new(client, crate::auth::LoginMethod::Jwt);
         let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, accepted, None);
         let topic = TopicName::parse("t".into()).unwrap();
         let will = Will {

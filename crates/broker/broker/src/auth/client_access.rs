@@ -24,7 +24,7 @@ use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 
 pub(crate) struct ClientAccess {
-    pub(crate) admission: AcceptedLogin,
+    pub(crate) login: AcceptedLogin,
     /// The client's tenant. Topics and filters here are in the tenant's view, unless a method says
     /// otherwise.
     pub(crate) tenant: Option<Arc<Tenant>>,
@@ -56,13 +56,13 @@ impl ClientAccess {
     pub(crate) fn new(
         authenticator: &dyn Authenticator,
         wide_subscriptions: WideSubscriptions,
-        mut admission: AcceptedLogin,
+        mut login: AcceptedLogin,
         tenant: Option<Arc<Tenant>>,
     ) -> Self {
-        admission.principal.tenant = tenant.as_ref().map(|tenant| tenant.name().to_owned());
-        let permissions = authenticator.permissions(&admission.principal);
+        login.principal.tenant = tenant.as_ref().map(|tenant| tenant.name().to_owned());
+        let permissions = authenticator.permissions(&login.principal);
         Self {
-            admission,
+            login,
             tenant,
             permissions: permissions.map(Arc::new),
             accepts_wide: wide_subscriptions == WideSubscriptions::Filter,
@@ -77,7 +77,7 @@ impl ClientAccess {
 
     /// The authenticated user name.
     pub(crate) fn user(&self) -> Option<&str> {
-        self.admission.principal.user.as_deref()
+        self.login.principal.user.as_deref()
     }
 
     /// User or tenant that the client's retained messages and timers are counted for.
@@ -100,7 +100,7 @@ impl ClientAccess {
 
     /// Returns true if the client's credentials have expired.
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
-        self.admission.expires_at_ms.is_some_and(|end| end <= now_ms)
+        self.login.expires_at_ms.is_some_and(|end| end <= now_ms)
     }
 
     /// Returns whether the client may publish this message, or `None` if the login service has to
@@ -210,7 +210,7 @@ impl ClientAccess {
 
     /// The client id in the cluster's view.
     pub(crate) fn client_id_in_cluster_view(&self) -> String {
-        let client_id = &self.admission.principal.client_id;
+        let client_id = &self.login.principal.client_id;
         match &self.tenant {
             None => client_id.clone(),
             Some(tenant) => tenant.space.to_global_text(client_id),
@@ -228,7 +228,7 @@ impl ClientAccess {
 
     /// Whether the current rules and groups give the client the permissions that it has.
     pub(crate) fn is_current(&self, authenticator: &dyn Authenticator) -> bool {
-        authenticator.permissions(&self.admission.principal).as_ref() == self.permissions.as_deref()
+        authenticator.permissions(&self.login.principal).as_ref() == self.permissions.as_deref()
     }
 
     /// The decision of the rules on a denied action; `None` if there are no rules.

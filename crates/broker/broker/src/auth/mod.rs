@@ -96,7 +96,7 @@ impl std::fmt::Debug for Secret {
 
 /// The method that has authenticated a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AdmittedBy {
+pub enum LoginMethod {
     /// No credentials.
     Anonymous,
     /// A client certificate.
@@ -111,7 +111,7 @@ pub enum AdmittedBy {
     Http,
 }
 
-impl AdmittedBy {
+impl LoginMethod {
     /// The method's name in the audit log.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -131,7 +131,7 @@ pub struct AcceptedLogin {
     /// The authenticated client.
     pub principal: Principal,
     /// Method that authenticated the client.
-    pub by: AdmittedBy,
+    pub by: LoginMethod,
     /// Expiry of the credentials, in milliseconds since 1970.
     pub expires_at_ms: Option<u64>,
     /// Revision of the password that authenticated the client. If it changes, the client is
@@ -143,7 +143,7 @@ pub struct AcceptedLogin {
 
 impl AcceptedLogin {
     /// Creates an accepted login that does not expire.
-    pub fn new(principal: Principal, by: AdmittedBy) -> Self {
+    pub fn new(principal: Principal, by: LoginMethod) -> Self {
         Self {
             principal,
             by,
@@ -253,9 +253,9 @@ pub trait Authenticator: Send + Sync + 'static {
         true
     }
 
-    /// Whether a client that was admitted earlier would still be admitted, as far as that can be
+    /// Whether a client that was accepted earlier would still be accepted, as far as that can be
     /// known.
-    fn still_admits(&self, _accepted: &AcceptedLogin) -> bool {
+    fn still_accepts(&self, _accepted: &AcceptedLogin) -> bool {
         true
     }
 
@@ -304,7 +304,7 @@ pub struct Anonymous;
 impl Authenticator for Anonymous {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
         let judgement = if login.username.is_some() || login.permits_anonymous {
-            Ok(AcceptedLogin::new(login.principal(None), AdmittedBy::Anonymous))
+            Ok(AcceptedLogin::new(login.principal(None), LoginMethod::Anonymous))
         } else {
             Err(Denial {
                 reason_code: ReasonCode::NotAuthorized,

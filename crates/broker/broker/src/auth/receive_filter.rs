@@ -41,7 +41,7 @@ impl ReceiveFilter {
         self.0.get_or_init(Default::default).store(Some(Arc::new(topics)));
     }
 
-    /// Admits all topics again. Existing routes are not updated.
+    /// Allows all topics again. Existing routes are not updated.
     pub(crate) fn clear(&self) {
         self.0.get_or_init(Default::default).store(None);
     }
@@ -51,7 +51,7 @@ impl ReceiveFilter {
     }
 
     /// Whether the connection may receive messages on a topic.
-    pub(crate) fn admits(&self, topic: &TopicName) -> bool {
+    pub(crate) fn allows(&self, topic: &TopicName) -> bool {
         let Some(topics) = self.0.get() else { return true };
         topics.load().as_ref().is_none_or(|topics| topics.contains(topic))
     }

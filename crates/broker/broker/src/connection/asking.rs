@@ -29,13 +29,8 @@ pub(super) type Wanted = (SubscriptionFilter, u8);
 fn question_of(wish: QuestionKind, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
     Question {
         tenant: access.tenant_key(),
-        may_be_superuser: access.admission.may_be_superuser,
-        ..Question::new(
-            wish,
-            access.admission.principal.clone(),
-            origin.peer.port(),
-            priority,
-        )
+        may_be_superuser: access.login.may_be_superuser,
+        ..Question::new(wish, access.login.principal.clone(), origin.peer.port(), priority)
     }
 }
 

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use crate::auth::client_access::ClientAccess;
 use crate::auth::revoked_tokens::is_jwt_revoked;
-use crate::auth::{AcceptedLogin, AdmittedBy, Login, Secret, Step, TOKEN_METHODS, bans};
+use crate::auth::{AcceptedLogin, Login, LoginMethod, Secret, Step, TOKEN_METHODS, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
@@ -174,23 +174,19 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         self.check_bans(connect.version, connect.username.as_deref(), None)?;
         // If users or rules are reloaded from here on, `claim` has the connection checked again.
         let generation = self.node.authenticator.generation();
-        let (mut admission, authentication_data) = self.authenticate(&connect, &handshake).await?;
+        let (mut accepted, authentication_data) = self.authenticate(&connect, &handshake).await?;
         slot.inspect(|slot| slot.complete());
-        let (client, tenant) = self.assign_tenant(&admission, &handshake)?;
+        let (client, tenant) = self.assign_tenant(&accepted, &handshake)?;
         self.tenant.clone_from(&tenant);
-        self.check_bans(
-            connect.version,
-            admission.principal.user.as_deref(),
-            Some(&client),
-        )?;
+        self.check_bans(connect.version, accepted.principal.user.as_deref(), Some(&client))?;
         if tenant.is_none() && self.node.tenants().is_on() {
             // Without a tenant, a superuser would reach the topics of all tenants.
-            admission.demote();
+            accepted.demote();
         }
         let access = ClientAccess::new(
             &*self.node.authenticator,
             self.node.config.auth.wide_subscriptions,
-            admission,
+            accepted,
             tenant,
         );
         let will = match connect.will.take() {
@@ -309,7 +305,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         handshake: &Handshake,
     ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
         let mut login = Login::new(&self.origin, &handshake.client_id);
-        let (admission, data) = match &connect.properties.authentication_method {
+        let (accepted, data) = match &connect.properties.authentication_method {
             Some(method) if !TOKEN_METHODS.contains(&&**method) => {
                 Box::pin(self.exchange(connect, method, login)).await?
             }
@@ -336,7 +332,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             }
         };
         // The users may have been reloaded since the login began.
-        if !self.node.authenticator.still_admits(&admission) {
+        if !self.node.authenticator.still_accepts(&accepted) {
             return Err(Refusal::new(
                 Rejected::Credentials,
                 connect.version,
@@ -344,22 +340,22 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 "the user was changed or removed during the login",
             ));
         }
-        Ok((admission, data))
+        Ok((accepted, data))
     }
 
     /// Finds the client's tenant. Returns it with the client id, prefixed by the tenant.
     fn assign_tenant(
         &self,
-        admission: &AcceptedLogin,
+        accepted: &AcceptedLogin,
         handshake: &Handshake,
     ) -> Result<(ByteString, Option<Arc<Tenant>>), Refusal> {
         let version = handshake.version;
         let refuse = |reason_code, detail| Refusal::new(Rejected::Tenant, version, reason_code, detail);
         let tenants = self.node.tenants();
-        let tenant = tenants.of(&admission.principal, self.node.steady_ms());
+        let tenant = tenants.of(&accepted.principal, self.node.steady_ms());
         let tenant = tenant.map_err(|detail| refuse(ReasonCode::NotAuthorized, detail))?;
-        if let Some(tenant) = tenant.as_ref().filter(|_| admission.by == AdmittedBy::Jwt)
-            && is_jwt_revoked(&self.node.cluster, tenant.name(), &admission.principal)
+        if let Some(tenant) = tenant.as_ref().filter(|_| accepted.by == LoginMethod::Jwt)
+            && is_jwt_revoked(&self.node.cluster, tenant.name(), &accepted.principal)
         {
             let detail = "the deletion of its tenant has revoked the token: it needs a later `iat`";
             return Err(refuse(ReasonCode::NotAuthorized, detail));
@@ -452,7 +448,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let mut data = connect.properties.authentication_data.clone();
         loop {
             match exchange.step(data.take()) {
-                Step::Success(data, admission) => return Ok((*admission, data)),
+                Step::Success(data, accepted) => return Ok((*accepted, data)),
                 Step::Refuse(reason) => {
                     return Err(refuse(Rejected::Credentials, reason, "authentication failed"));
                 }

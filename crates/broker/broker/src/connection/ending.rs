@@ -58,7 +58,7 @@ pub(super) enum End {
     Closed(Close),
     /// A request of the client has no answer. The client repeats it on its next connection.
     Fault(Fault),
-    /// The current users or rules no longer admit the client, or one of its subscriptions.
+    /// The current users or rules no longer allow the client, or one of its subscriptions.
     Revoked,
     /// A PUBLISH or SUBSCRIBE was denied, and `auth.deny_action` is `disconnect`.
     Denied,

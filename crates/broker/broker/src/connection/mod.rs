@@ -276,7 +276,8 @@ impl<S: Stream> Connection<S> {
             }
             Some(Answer::Subscribing(step)) => self.subscribe_handler().continue_with(step)?,
             Some(Answer::Prepared(publish, room)) => {
-                self.publishing.admit(&mut self.client, *publish, room)?
+                self.publishing
+                    .publish_or_refuse(&mut self.client, *publish, room)?
             }
             Some(Answer::TokenChecked(judgement)) => self.access_handler().token_checked(*judgement)?,
             Some(Answer::CaughtUp(action)) => self.act(*action)?,

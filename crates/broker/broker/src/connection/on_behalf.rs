@@ -86,7 +86,7 @@ impl<S: Stream> Connection<S> {
         if node.auto_subscriptions.is_empty() {
             return;
         }
-        let principal = &access.admission.principal;
+        let principal = &access.login.principal;
         let groups = node.authenticator.groups(principal);
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let mut filters = Vec::new();

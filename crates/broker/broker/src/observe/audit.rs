@@ -137,7 +137,7 @@ impl Audit {
             .unwrap_or_default();
         let client_id = client.client_id_in_cluster_view();
         let topic = client.in_cluster_view(topic);
-        let principal = &client.admission.principal;
+        let principal = &client.login.principal;
         if let Some(left_out) = self.denials.line() {
             let user = cluster::shown_user(client.user().unwrap_or_default());
             info!(target: "audit", event = "denied", action = what.as_str(), ?topic, ?client_id, ?user,

@@ -84,7 +84,7 @@ impl Refused {
 
     /// A refused action of an authenticated client.
     pub(crate) fn action(action: &'static str, client: &ClientAccess, cause: Cause) -> Self {
-        let principal = &client.admission.principal;
+        let principal = &client.login.principal;
         Self {
             action,
             client_id: client.client_id_in_cluster_view(),

@@ -212,7 +212,7 @@ impl OutboxSender<'_> {
         loop {
             let mut stages = Stages::new(terms.is_unordered);
             let mut taken = Vec::new();
-            while let Some(message) = messages.next_if(|next| stages.admits(path_of(next), next)) {
+            while let Some(message) = messages.next_if(|next| stages.may_add(path_of(next), next)) {
                 taken.extend(terms.gaps.map(|_| OrderKeys::of(&message)));
                 if is_allowed(node, &message) {
                     stages.push(path_of(&message), message);

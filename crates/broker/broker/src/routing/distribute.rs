@@ -181,7 +181,7 @@ pub(crate) fn distribute(
 
 /// Whether a later runner may have published by now. A node without a lease would not know.
 fn is_fenced(dispatcher: &Dispatcher, fence: &Fence) -> bool {
-    !dispatcher.cluster.may_acknowledge() || !dispatcher.fences.lock().admit(fence)
+    !dispatcher.cluster.may_acknowledge() || !dispatcher.fences.lock().accept(fence)
 }
 
 /// Fails the messages for lost shards at once, so that their outbox need not wait for a timeout.

@@ -75,7 +75,7 @@ pub(crate) fn receive(dispatcher: &Arc<Dispatcher>, node: NodeId, messages: Vec<
     let mut publisher = String::new();
     for message in messages {
         // The sender knows by now that it was replaced, and the new runner repeats the message.
-        if (message.fence.as_ref()).is_some_and(|fence| !dispatcher.fences.lock().admit(fence)) {
+        if (message.fence.as_ref()).is_some_and(|fence| !dispatcher.fences.lock().accept(fence)) {
             continue;
         }
         let source = source_of(&message);
@@ -161,7 +161,7 @@ impl LaneRouter {
         let group = dispatcher.router.group(&handover.group);
         let topic = handover.message.publication.topic();
         let here = group.as_ref().and_then(|group| group.here(&handover.except[0]));
-        let here = here.filter(|here| here.mailbox.receive_filter.admits(topic));
+        let here = here.filter(|here| here.mailbox.receive_filter.allows(topic));
         let try_permit = || {
             Arc::clone(&dispatcher.incoming.handovers)
                 .try_acquire_owned()

@@ -575,7 +575,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             return self.store(dispatcher, pending, stream, Some(group));
         }
         let mut except = gone.clone();
-        // Two members are tried. One more pass may be spent on admitting the members in `gone`.
+        // Two members are tried. One more pass may be spent on including the members in `gone`.
         for _ in 0..2 + usize::from(!gone.is_empty()) {
             let choose = || handover::choose(dispatcher, group, &self.client, &pending.message, &except);
             let Some(chosen) = assigned.take().or_else(choose) else {

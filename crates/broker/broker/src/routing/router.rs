@@ -437,7 +437,7 @@ fn leave_out_unreadable(subscribers: &mut Vec<Subscriber>, topic: &str) {
     let Ok(topic) = TopicName::parse(topic.into()) else {
         return subscribers.retain(|subscriber| !is_filtered(subscriber));
     };
-    subscribers.retain(|subscriber| subscriber.mailbox.receive_filter.admits(&topic));
+    subscribers.retain(|subscriber| subscriber.mailbox.receive_filter.allows(&topic));
 }
 
 /// Merges overlapping subscriptions of a client: it gets one copy, with the highest QoS and all

@@ -119,7 +119,7 @@ impl Member {
     /// Whether its rules allow a topic. Other nodes check this for their own members.
     fn may_receive(&self, topic: &TopicName) -> bool {
         let here = self.here.as_ref();
-        here.is_none_or(|here| here.mailbox.receive_filter.admits(topic))
+        here.is_none_or(|here| here.mailbox.receive_filter.allows(topic))
     }
 
     /// The granted QoS, if its session is persistent.

@@ -81,7 +81,7 @@ impl<'a> Inbound<'a> {
     }
 
     /// Queues the acknowledgement of a message. False: the message has found no room.
-    fn admit(&mut self, id: Option<PacketId>) -> bool {
+    fn queue_acknowledgement(&mut self, id: Option<PacketId>) -> bool {
         self.has_skipped |= !self.has_room() && waits_for_disk(self.context);
         if self.has_skipped {
             let is_lost = id.is_none();
@@ -95,13 +95,13 @@ impl<'a> Inbound<'a> {
     /// Drops a message that was not decoded. Without an acknowledgement, it would come first on
     /// every new connection.
     pub(super) fn refuse(&mut self, message: &Undecoded) {
-        if self.admit(message.start.packet_id) {
+        if self.queue_acknowledgement(message.start.packet_id) {
             note_refusal(&self.context.health, &message.reason, &message.start.topic);
         }
     }
 
     pub(super) fn add(&mut self, publish: Publish, is_replay: bool) {
-        if !self.admit(publish.packet_id) {
+        if !self.queue_acknowledgement(publish.packet_id) {
             return;
         }
         if is_replay {

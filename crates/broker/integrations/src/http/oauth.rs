@@ -99,7 +99,7 @@ struct TokenRequests {
 
 impl TokenRequests {
     /// Whether a refusal at this time may cause a renewal. If so, it counts.
-    fn admit_refusal(&mut self, now: Instant) -> bool {
+    fn count_refusal(&mut self, now: Instant) -> bool {
         let since = self.refused_at.map_or(Duration::MAX, |at| now - at);
         if since < self.refusal_interval {
             return false;
@@ -337,7 +337,7 @@ impl TokenCache {
     pub(super) async fn replace_refused(&self, provider: &Provider, client: &HttpClient) {
         loop {
             self.refusal.notified().await;
-            if !self.is_refused() || !self.renewal.lock().await.admit_refusal(Instant::now()) {
+            if !self.is_refused() || !self.renewal.lock().await.count_refusal(Instant::now()) {
                 continue;
             }
             let mut backoff = Backoff::default();
@@ -364,7 +364,7 @@ mod tests {
         let mut renewal = TokenRequests::default();
         let renewed: Vec<u64> = (0..1000)
             .chain(2000..2020)
-            .filter(|second| renewal.admit_refusal(start + Duration::from_secs(*second)))
+            .filter(|second| renewal.count_refusal(start + Duration::from_secs(*second)))
             .collect();
         assert_eq!(renewed, [0, 10, 30, 70, 150, 310, 610, 910, 2000, 2010]);
     }

@@ -79,7 +79,7 @@ impl Breaker {
 
     /// Returns true if the back-off after a failure at `failed_at` is over. The pause is as long as
     /// the breaker had been open by then, so the pauses double.
-    pub(super) fn admits(&self, failed_at: Option<Instant>, now: Instant) -> bool {
+    pub(super) fn allows_retry(&self, failed_at: Option<Instant>, now: Instant) -> bool {
         let (Some(opened_at), Some(failed_at)) = (self.opened_at, failed_at) else {
             return true;
         };

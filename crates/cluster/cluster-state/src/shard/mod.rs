@@ -203,7 +203,7 @@ impl ShardState {
                     Command::Append(append) => (append.fair_share.is_some(), append.is_returnable),
                     _ => (false, false),
                 };
-                let response = if fence.is_none_or(|fence| self.fences.admit(&fence)) {
+                let response = if fence.is_none_or(|fence| self.fences.accept(&fence)) {
                     self.apply_new(context, command, effects)
                 } else {
                     answer::rejected(Reason::Fenced)

@@ -16,7 +16,7 @@ use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer};
 
 /// The session, the identifier of its subscription, and the messages.
-type Admitted = (SessionId, u32, Vec<(MessageId, MessageInfo)>);
+type CheckedCopies = (SessionId, u32, Vec<(MessageId, MessageInfo)>);
 
 impl ShardState {
     pub(super) fn track_retained(&mut self, command: TrackRetained) -> ShardResponse {
@@ -36,8 +36,8 @@ impl ShardState {
         command: QueueRetained,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        let (id, subscription_id, messages) = match self.admit_retained(&command) {
-            Ok(admitted) => admitted,
+        let (id, subscription_id, messages) = match self.check_copies(&command) {
+            Ok(checked) => checked,
             Err(reason) => return answer::rejected(reason),
         };
         let ids = [subscription_id];
@@ -69,7 +69,7 @@ impl ShardState {
     }
 
     /// Checks that all copies can be queued.
-    fn admit_retained(&self, command: &QueueRetained) -> Result<Admitted, Reason> {
+    fn check_copies(&self, command: &QueueRetained) -> Result<CheckedCopies, Reason> {
         let id = self.owned(&command.client, command.epoch)?;
         let session = self.sessions.get(id).ok_or(Reason::NoSession)?;
         let filter = command.cursor.as_ref().ok_or(Reason::Malformed)?.filter.as_str();

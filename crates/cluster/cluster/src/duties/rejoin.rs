@@ -63,7 +63,7 @@ impl Rejoin<'_> {
             if !is_recorded && self.is_leaving() {
                 is_recorded = self.record_leave().await;
             }
-            let was_member = self.local.lease.was_admitted();
+            let was_member = self.local.lease.has_ever_joined();
             let is_wanted = self.membership.planned_size.is_recalled() || (is_orchestrated && !was_member);
             if is_wanted && self.has_left_completely() {
                 return;

@@ -107,8 +107,8 @@ impl Lease {
     }
 
     /// Whether this process has ever joined or founded its cluster. Takes the lock.
-    pub(crate) fn was_admitted(&self) -> bool {
-        self.life.lock().was_admitted
+    pub(crate) fn has_ever_joined(&self) -> bool {
+        self.life.lock().has_ever_joined
     }
 
     /// Waits while the node is *paused*: its lease has lapsed, but its connections stay open for a
@@ -142,7 +142,7 @@ mod tests {
         let lease = Lease::default();
         let handle = |event| lease.handle(|| event, drop);
         let (until, meta_index) = (lease.started + Duration::from_secs(3), LogIndex(0));
-        handle(LifeEvent::Admitted);
+        handle(LifeEvent::Joined);
         assert!(!lease.is_paused(), "it has no clients yet");
         handle(LifeEvent::Answered(LeaseAnswer::Granted { until, meta_index }));
         handle(LifeEvent::CaughtUp(
@@ -164,7 +164,7 @@ mod tests {
         let lease = Lease::default();
         let handle = |event| lease.handle(|| event, drop);
         let until = lease.started + Duration::from_secs(3600);
-        handle(LifeEvent::Admitted);
+        handle(LifeEvent::Joined);
         assert!(!lease.is_held());
 
         let meta_index = LogIndex(0);

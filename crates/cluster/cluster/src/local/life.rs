@@ -12,7 +12,7 @@ use crate::base::times::{LONE_PAUSE_MAX, PAUSE_MAX};
 /// The node's relation to its cluster and its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The cluster has not admitted this incarnation.
+    /// This incarnation has not joined the cluster.
     Joining,
     /// The node is a member, and waits for a lease.
     Waiting,
@@ -80,7 +80,7 @@ pub(crate) struct CatchUp {
 /// An input of [`Life`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LifeEvent {
-    Admitted,
+    Joined,
     Answered(LeaseAnswer),
     /// An attempt has succeeded, and the meta group's log is applied up to this index.
     CaughtUp(CatchUp, LogIndex),
@@ -136,8 +136,8 @@ pub(crate) enum RenewalStep {
 pub(super) struct Life {
     pub(super) phase: Phase,
     pub(super) size: ClusterSize,
-    /// The cluster has admitted this process at least once.
-    pub(super) was_admitted: bool,
+    /// This process has joined the cluster at least once.
+    pub(super) has_ever_joined: bool,
     data: DataState,
     granted_until: Instant,
     breaks: u64,
@@ -155,7 +155,7 @@ impl Life {
         Self {
             phase: Phase::Joining,
             size: ClusterSize::Several,
-            was_admitted: false,
+            has_ever_joined: false,
             data: DataState::Current,
             granted_until: now,
             breaks: 0,
@@ -201,8 +201,8 @@ impl Life {
 
     fn apply(&mut self, event: LifeEvent) {
         match event {
-            LifeEvent::Admitted if self.phase == Phase::Joining => {
-                self.was_admitted = true;
+            LifeEvent::Joined if self.phase == Phase::Joining => {
+                self.has_ever_joined = true;
                 self.enter(Phase::Waiting, "the cluster has admitted this node");
             }
             LifeEvent::Answered(answer) => self.on_answer(answer),

@@ -1,4 +1,4 @@
-//! Leases and admissions, as the meta group's leader grants them. A lease permits a node to serve
+//! Leases and joins, as the meta group's leader grants them. A lease permits a node to serve
 //! clients for a few seconds. An *incarnation* of a node lasts until it restarts or is declared
 //! down.
 //!
@@ -115,9 +115,9 @@ impl Membership {
         })
     }
 
-    /// Admits a node, as the leader of the meta group. Returns `None` if the command was not
+    /// Lets a node join, as the leader of the meta group. Returns `None` if the command was not
     /// committed.
-    pub(crate) async fn admit_member(&self, member: Member) -> Option<JoinAnswer> {
+    pub(crate) async fn accept_join(&self, member: Member) -> Option<JoinAnswer> {
         let members = self.meta.members();
         let mut refusal = self.planned_size.refusal(&member.name, &members);
         if !has_room_for(&member, &members) {
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_cluster_admits_only_its_own_members() {
+    fn a_full_cluster_accepts_only_its_own_members() {
         let full: Vec<Member> = (1..=MEMBERS_MAX as u64)
             .map(|node| member(node, &format!("n{node}")))
             .collect();

@@ -65,7 +65,7 @@ impl Membership {
             let is_only_member = self
                 .meta
                 .read(|state| state.members().map(|member| member.node).eq([self.local.id.0]));
-            if !is_only_member && self.local.lease.was_admitted() {
+            if !is_only_member && self.local.lease.has_ever_joined() {
                 return;
             }
             if is_only_member

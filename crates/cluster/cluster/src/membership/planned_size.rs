@@ -75,13 +75,13 @@ mod tests {
             name: "pod-3".to_owned(),
             ..Member::default()
         }];
-        let admits = |name| planned.refusal(name, &members).is_none();
-        assert!(admits("pod-4"));
+        let may_join = |name| planned.refusal(name, &members).is_none();
+        assert!(may_join("pod-4"));
         planned.announce(3);
-        assert!(admits("pod-2") && admits("pod-3") && !admits("pod-4"));
+        assert!(may_join("pod-2") && may_join("pod-3") && !may_join("pod-4"));
         planned.announce(5);
-        assert!(admits("pod-4") && !admits("pod-10"));
+        assert!(may_join("pod-4") && !may_join("pod-10"));
         tokio::time::sleep(2 * VALIDITY).await;
-        assert!(admits("pod-10"));
+        assert!(may_join("pod-10"));
     }
 }

@@ -168,7 +168,7 @@ impl Membership {
         }
         match self.ask_join(self.own_member()).await {
             Some(answer) if answer.accepted => {
-                self.handle(LifeEvent::Admitted);
+                self.handle(LifeEvent::Joined);
                 self.meta
                     .wait_applied(LogIndex(answer.meta_index), JoinCluster::TIMEOUT)
                     .await;
@@ -222,7 +222,7 @@ impl Membership {
 
     async fn ask_join(&self, member: Member) -> Option<JoinAnswer> {
         if self.meta.group.leads() {
-            return self.admit_member(member).await;
+            return self.accept_join(member).await;
         }
         self.ask_meta_leader(JoinCluster { member: Some(member) }).await
     }

@@ -1,8 +1,8 @@
 //! Answers requests from other nodes.
 //!
 //! `hello` and `adopt` serve nodes that look for a cluster or found one. All other requests arrive
-//! on a stream, which `admit` accepts only from a node of this cluster with a matching protocol and
-//! certificate. `Node::answer` then passes each request to the layer that handles it.
+//! on a stream, which `check_peer` accepts only from a node of this cluster with a matching
+//! protocol and certificate. `Node::answer` then passes each request to the layer that handles it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -189,7 +189,7 @@ impl PeerService for Service {
         })
     }
 
-    fn admit(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed> {
+    fn check_peer(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed> {
         let node = self.node()?;
         let from = opening
             .from
@@ -432,7 +432,7 @@ impl Node {
     async fn answer_join(&self, join: JoinCluster) -> call_response::Body {
         let leads = self.meta.group.leads();
         let answer = match join.member {
-            Some(member) if leads => self.membership.admit_member(member).await,
+            Some(member) if leads => self.membership.accept_join(member).await,
             _ => None,
         };
         match answer {

@@ -55,7 +55,7 @@ impl Node {
         };
         let raised = self.meta.raise_protocol(version, COMMAND_TIMEOUT).await;
         raised.map_err(meta_failed)?;
-        self.membership.handle(LifeEvent::Admitted);
+        self.membership.handle(LifeEvent::Joined);
         if !self.meta.declare_settings().await {
             return Err(StartError::Group {
                 group: META_GROUP,

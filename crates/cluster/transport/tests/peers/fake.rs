@@ -70,7 +70,7 @@ impl Fake {
         self.forwarded.lock().clone()
     }
 
-    /// Admitted nodes, with the addresses that they connected from.
+    /// Accepted nodes, with the addresses that they connected from.
     pub(crate) fn seen(&self) -> Vec<(u64, String)> {
         self.seen.lock().clone()
     }
@@ -99,7 +99,7 @@ impl PeerService for Fake {
         })
     }
 
-    fn admit(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed> {
+    fn check_peer(&self, opening: &Opening, proof: &Proof) -> Result<(), Failed> {
         let covered = self.members_at.lock();
         if !covered.iter().all(|address| proof.covers(address)) {
             return Err(Failed {

@@ -149,7 +149,7 @@ async fn connecting_switches_to_a_new_address_as_soon_as_it_is_seen() {
 }
 
 #[tokio::test]
-async fn the_address_of_an_admitted_peer_is_recorded() {
+async fn the_address_of_an_accepted_peer_is_recorded() {
     let net = MemoryNet::default();
     let fake = Fake::new(NodeId(2));
     let server = Running::start(&net.at(NEW), NEW, &fake, &Received::new()).await;

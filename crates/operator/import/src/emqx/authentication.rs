@@ -143,29 +143,29 @@ impl Authentication {
     }
 
     /// Decides how the clients of a listener log in. Returns `false` if it has to be left out.
-    pub(super) fn admit(
+    pub(super) fn decide_login(
         &self,
         node: &Installation,
         listener: &mut Listener<'_>,
         output: &mut Output,
         findings: &mut Findings,
     ) -> bool {
-        let admission = if node.is_version_4 {
-            self.admission_in_version_4(listener, findings)
+        let accepted = if node.is_version_4 {
+            self.accepted_in_version_4(listener, findings)
         } else {
-            Ok(self.admission(listener, findings))
+            Ok(self.accepted(listener, findings))
         };
-        let admission = match self.methods.check_listener(listener).and(admission) {
-            Ok(admission) => admission,
+        let accepted = match self.methods.check_listener(listener).and(accepted) {
+            Ok(accepted) => accepted,
             Err(obstacle) => {
                 listener.leave_out(obstacle, findings);
                 return false;
             }
         };
-        let mut is_anonymous = admission != AdmittedClients::Password;
+        let mut is_anonymous = accepted != AcceptedClients::Password;
         client_ids(listener, output, findings);
         if let Some(setting) = common_name(listener, "peer_cert_as_username", findings) {
-            if admission != AdmittedClients::Unchecked && self.has_logins() {
+            if accepted != AcceptedClients::Unchecked && self.has_logins() {
                 let text = "a password cannot be bound to the name in a certificate: use either \
                             certificates or passwords on this listener";
                 findings.error(&setting.place, &setting.key, text);
@@ -184,26 +184,26 @@ impl Authentication {
                 // In EMQX, a client certificate does not replace the password.
                 output.section("auth").set("order", self.methods.order());
             }
-            self.report_admission(listener, is_anonymous, findings);
+            self.report_accepted(listener, is_anonymous, findings);
         }
         listener.lines.set("allow_anonymous", is_anonymous);
         true
     }
 
-    fn admission(&self, listener: &Listener<'_>, findings: &mut Findings) -> AdmittedClients {
+    fn accepted(&self, listener: &Listener<'_>, findings: &mut Findings) -> AcceptedClients {
         match listener.get("enable_authn") {
-            Some(switch) if switch.value == "quick_deny_anonymous" => AdmittedClients::Password,
-            Some(switch) if !switch.flag(findings) => AdmittedClients::Unchecked,
-            _ if self.is_absent => AdmittedClients::Unchecked,
-            _ => AdmittedClients::Password,
+            Some(switch) if switch.value == "quick_deny_anonymous" => AcceptedClients::Password,
+            Some(switch) if !switch.flag(findings) => AcceptedClients::Unchecked,
+            _ if self.is_absent => AcceptedClients::Unchecked,
+            _ => AcceptedClients::Password,
         }
     }
 
-    fn admission_in_version_4<'a>(
+    fn accepted_in_version_4<'a>(
         &self,
         listener: &Listener<'a>,
         findings: &mut Findings,
-    ) -> Result<AdmittedClients, Obstacle<'a>> {
+    ) -> Result<AcceptedClients, Obstacle<'a>> {
         let anonymous = listener
             .mqtt("allow_anonymous")
             .filter(|switch| switch.value != "false_quick_deny");
@@ -212,14 +212,14 @@ impl Authentication {
             .mqtt("bypass_auth_plugins")
             .filter(|switch| switch.flag(findings))
         {
-            Some(_) if is_anonymous => Ok(AdmittedClients::Unchecked),
+            Some(_) if is_anonymous => Ok(AcceptedClients::Unchecked),
             Some(bypass) => Err((Some(bypass), "admits no client without `allow_anonymous`")),
-            None if is_anonymous && self.is_absent => Ok(AdmittedClients::PasswordOrAnonymous),
-            None => Ok(AdmittedClients::Password),
+            None if is_anonymous && self.is_absent => Ok(AcceptedClients::PasswordOrAnonymous),
+            None => Ok(AcceptedClients::Password),
         }
     }
 
-    fn report_admission(&self, listener: &Listener<'_>, is_anonymous: bool, findings: &mut Findings) {
+    fn report_accepted(&self, listener: &Listener<'_>, is_anonymous: bool, findings: &mut Findings) {
         let (place, key) = (listener.place(), &listener.path);
         match (is_anonymous, !self.has_logins()) {
             (false, false) => {}
@@ -239,7 +239,7 @@ impl Authentication {
 
 /// The clients that a listener of EMQX admits.
 #[derive(Clone, Copy, PartialEq)]
-enum AdmittedClients {
+enum AcceptedClients {
     Password,
     /// Known users need their password, and all others are admitted.
     PasswordOrAnonymous,

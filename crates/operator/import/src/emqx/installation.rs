@@ -167,9 +167,9 @@ impl Installation {
     }
 
     /// EMQX skips a missing file. But it may be missing only in this copy, and restrict clients.
-    pub(super) fn report_missing_includes(&self, admits_nobody: bool, findings: &mut Findings) {
+    pub(super) fn report_missing_includes(&self, accepts_nobody: bool, findings: &mut Findings) {
         for (place, path) in &self.missing_includes {
-            if admits_nobody || keys::is_unrelated_to_access(path) {
+            if accepts_nobody || keys::is_unrelated_to_access(path) {
                 findings.warning(
                     place,
                     "include",

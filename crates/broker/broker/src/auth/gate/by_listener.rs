@@ -159,9 +159,9 @@ impl Authenticator for Gates {
         }
     }
 
-    fn still_admits(&self, accepted: &AcceptedLogin) -> bool {
+    fn still_accepts(&self, accepted: &AcceptedLogin) -> bool {
         let listener = accepted.principal.listener.as_deref();
-        self.of(listener.unwrap_or_default()).still_admits(accepted)
+        self.of(listener.unwrap_or_default()).still_accepts(accepted)
     }
 
     fn upkeep(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {

@@ -9,7 +9,7 @@ use mqtt_codec::ReasonCode;
 
 use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::{GateState, LoginResult, Refusal};
-use crate::auth::{AcceptedLogin, AdmittedBy, Exchange, Login, Step};
+use crate::auth::{AcceptedLogin, Exchange, Login, LoginMethod, Step};
 
 pub(super) struct ScramExchange {
     gate: Arc<GateState>,
@@ -59,7 +59,7 @@ impl ScramExchange {
                 attempt.succeed();
                 let accepted = AcceptedLogin {
                     password_revision: self.password_revision,
-                    ..AcceptedLogin::new(self.login.principal(Some(user)), AdmittedBy::Scram)
+                    ..AcceptedLogin::new(self.login.principal(Some(user)), LoginMethod::Scram)
                 };
                 self.gate.check_client_id(&accepted)?;
                 Ok(Step::Success(Some(message.into()), Box::new(accepted)))

@@ -172,7 +172,7 @@ impl HashUpgrades {
 }
 
 /// The text with new hashes, or `None` if it has none of the old ones any more. Records the
-/// replaced entries before the new text can be read, so that clients admitted by an old hash stay
+/// replaced entries before the new text can be read, so that clients accepted by an old hash stay
 /// connected.
 fn upgraded_text(
     text: &str,

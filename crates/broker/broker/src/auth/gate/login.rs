@@ -23,7 +23,7 @@ use super::policy::Policy;
 use super::sources::Passwords;
 use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
 use crate::auth::question::{Question, QuestionKind};
-use crate::auth::{AcceptedLogin, AdmittedBy, Denial, DenialCause, Judgement, Login, Secret};
+use crate::auth::{AcceptedLogin, Denial, DenialCause, Judgement, Login, LoginMethod, Secret};
 
 /// Decision of one authentication method.
 enum Decision {
@@ -115,7 +115,7 @@ impl GateState {
         // If no method checks user names, a client that sends one is still anonymous.
         let claims_identity = is_denied || (has_credentials && self.knows_users());
         if login.permits_anonymous && !claims_identity && !self.is_closed_by_stored_users(&login.listener) {
-            return Ok(AcceptedLogin::new(login.principal(None), AdmittedBy::Anonymous));
+            return Ok(AcceptedLogin::new(login.principal(None), LoginMethod::Anonymous));
         }
         Err(Refusal {
             reason_code: if claims_identity {
@@ -161,7 +161,7 @@ impl GateState {
         match certificate.name(self.auth.certificate_user.into()) {
             Some(name) => Decision::allow(AcceptedLogin::new(
                 login.principal(Some(name.to_owned())),
-                AdmittedBy::Certificate,
+                LoginMethod::Certificate,
             )),
             None => Decision::NotApplicable,
         }
@@ -190,7 +190,7 @@ impl GateState {
         Ok(match (is_correct, file.knows(user)) {
             (true, _) => Decision::allow(AcceptedLogin {
                 password_revision: file.revision(user),
-                ..AcceptedLogin::new(login.principal(Some(user.clone())), AdmittedBy::Password)
+                ..AcceptedLogin::new(login.principal(Some(user.clone())), LoginMethod::Password)
             }),
             (false, true) => Decision::Deny(None),
             (false, false) => Decision::Unknown(None),
@@ -220,7 +220,7 @@ impl GateState {
                 let acl = valid.acl.map(|acl| Permissions::from_acl(&acl, &principal));
                 let accepted = AcceptedLogin {
                     expires_at_ms: Some(self.to_cluster_time(valid.expires_at)),
-                    ..AcceptedLogin::new(principal, AdmittedBy::Jwt)
+                    ..AcceptedLogin::new(principal, LoginMethod::Jwt)
                 };
                 Decision::allow_with_acl(accepted, acl)
             }
@@ -293,7 +293,7 @@ impl GateState {
                 let accepted = AcceptedLogin {
                     expires_at_ms: allowed.expires_at_ms,
                     may_be_superuser,
-                    ..AcceptedLogin::new(principal, AdmittedBy::Http)
+                    ..AcceptedLogin::new(principal, LoginMethod::Http)
                 };
                 Decision::allow_with_acl(accepted, acl)
             }

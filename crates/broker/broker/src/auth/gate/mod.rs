@@ -46,7 +46,7 @@ use mqtt_topic::TopicName;
 use tracing::info;
 
 use crate::auth::question::{Question, TopicAnswer};
-use crate::auth::{AcceptedLogin, AdmittedBy, Authenticator, DenialCause, Exchange, Judgement, Login};
+use crate::auth::{AcceptedLogin, Authenticator, DenialCause, Exchange, Judgement, Login, LoginMethod};
 use crate::limits::capacity::Capacity;
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
@@ -388,9 +388,9 @@ impl Authenticator for Gate {
         }
     }
 
-    fn still_admits(&self, accepted: &AcceptedLogin) -> bool {
+    fn still_accepts(&self, accepted: &AcceptedLogin) -> bool {
         let Principal { user, listener, .. } = &accepted.principal;
-        if accepted.by == AdmittedBy::Anonymous {
+        if accepted.by == LoginMethod::Anonymous {
             return !self
                 .inner
                 .is_closed_by_stored_users(listener.as_deref().unwrap_or_default());

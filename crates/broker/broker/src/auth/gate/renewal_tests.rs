@@ -36,7 +36,7 @@ fn login(user: &str, password: &str) -> Login {
 }
 
 #[tokio::test]
-async fn concurrent_logins_upgrade_all_hashes_and_stay_admitted() {
+async fn concurrent_logins_upgrade_all_hashes_and_stay_accepted() {
     let world = World::new().with_users(OUTDATED);
     let gate = world.gate();
     let upkeep = tokio::spawn(gate.upkeep());
@@ -56,8 +56,8 @@ async fn concurrent_logins_upgrade_all_hashes_and_stay_admitted() {
         let check: PasswordCheck = file.check(user);
         assert!(check.run(password.as_bytes()) && !check.run(b"other"), "{user}");
         assert!(
-            gate.still_admits(&accepted.unwrap()),
-            "{user} was admitted by the outdated hash"
+            gate.still_accepts(&accepted.unwrap()),
+            "{user} was accepted by the outdated hash"
         );
         assert!(gate.login(login(user, password)).await.is_ok());
     }
@@ -89,14 +89,14 @@ async fn wrong_password_or_read_only_file_keeps_the_hash() {
     // The file is writable again, which takes effect with the next reload.
     set_mode(0o600);
     gate.reload().unwrap();
-    assert!(gate.still_admits(&accepted));
+    assert!(gate.still_accepts(&accepted));
     assert!(gate.login(login("carl", "secret-c")).await.is_ok());
     renewed(&world, 2).await;
     upkeep.abort();
 }
 
 #[tokio::test]
-async fn changed_password_revokes_the_admission() {
+async fn changed_password_revokes_the_login() {
     let world = World::new().with_users(OUTDATED);
     let gate = world.gate();
     let upkeep = tokio::spawn(gate.upkeep());
@@ -105,7 +105,7 @@ async fn changed_password_revokes_the_admission() {
     let other = access::password::PasswordHash::argon2id(b"new", [1; 16], Default::default());
     let world = world.with_users(&access::password::with_user(&text, "anna", &[other]));
     gate.reload().unwrap();
-    assert!(!gate.still_admits(&accepted));
+    assert!(!gate.still_accepts(&accepted));
     drop(world);
     upkeep.abort();
 }

@@ -250,8 +250,8 @@ async fn a_new_device_goes_ahead_of_retired_ones_at_its_address() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         tokio::time::timeout(Duration::from_millis(250), login(&gate, "anna", "secret")).await
     };
-    let (_, admitted) = tokio::join!(burst(&gate, retired()), newcomer);
-    assert!(matches!(admitted, Ok(Ok(_))), "{admitted:?}");
+    let (_, accepted) = tokio::join!(burst(&gate, retired()), newcomer);
+    assert!(matches!(accepted, Ok(Ok(_))), "{accepted:?}");
 }
 
 #[tokio::test]
@@ -564,7 +564,7 @@ async fn reload_applies_all_files_or_none() {
     let error = gate.reload().unwrap_err();
     assert!(error.contains("line 1"), "{error}");
     assert_eq!(gate.generation(), generation);
-    assert!(gate.still_admits(&accepted));
+    assert!(gate.still_accepts(&accepted));
     assert!(
         login(&gate, "anna", "secret").await.is_ok(),
         "the old file still applies"
@@ -572,7 +572,7 @@ async fn reload_applies_all_files_or_none() {
     world.write("rules", "");
     gate.reload().unwrap();
     assert!(gate.generation() > generation);
-    assert!(!gate.still_admits(&accepted), "the password has changed");
+    assert!(!gate.still_accepts(&accepted), "the password has changed");
     assert_eq!(
         login(&gate, "anna", "secret").await,
         Err(ReasonCode::BadUserNameOrPassword)
@@ -650,7 +650,7 @@ async fn listener_with_own_users_accepts_only_those() {
     let topic = |name: &str| TopicName::parse(name.into()).unwrap();
     let permissions = gates.permissions(&dora.principal).unwrap();
     assert!(permissions.may_publish(&topic("guests/a")) && !permissions.may_publish(&topic("a")));
-    assert!(gates.still_admits(&anna) && gates.still_admits(&dora));
+    assert!(gates.still_accepts(&anna) && gates.still_accepts(&dora));
 }
 
 #[tokio::test]

@@ -142,13 +142,12 @@ impl Client {
     }
 
     pub(super) fn has_expired(&self) -> bool {
-        self.access
-            .is_over(self.now_for(self.access.admission.expires_at_ms))
+        self.access.is_over(self.now_for(self.access.login.expires_at_ms))
     }
 
     /// The time on the steady clock at which credentials expire, or refusals are to be reported.
     pub(super) fn deadline(&self) -> Option<u64> {
-        let expiry = self.access.admission.expires_at_ms;
+        let expiry = self.access.login.expires_at_ms;
         let expiry = expiry.map(|at| self.steady + at.saturating_sub(self.now()).min(LONGEST_SLEEP_MS));
         let report = self.repeats.as_ref().map(|repeats| repeats.report_at);
         expiry.into_iter().chain(report).min()

@@ -123,7 +123,7 @@ impl Client {
                 "the connection's certificate, or that of its CA, was revoked in client_crl",
                 "give the client a new certificate, if it is to connect again",
             ),
-            End::Revoked if self.node.authenticator.still_admits(&self.access.admission) => Cause::new(
+            End::Revoked if self.node.authenticator.still_accepts(&self.access.login) => Cause::new(
                 Kind::Rule,
                 "changed access rules deny a subscription or the will of the client",
                 "check the last change of the access rules",

@@ -241,7 +241,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 .memory
                 .holder(access.tenant.as_ref().map_or("", |tenant| tenant.space.name())),
         );
-        let principal = &access.admission.principal;
+        let principal = &access.login.principal;
         let has_attributes =
             principal.certificate.is_some() || !principal.groups.is_empty() || !principal.claims.is_empty();
         let keeps_principal = has_attributes || principal.acl.is_some() || node.authenticator.has_rules();
@@ -297,7 +297,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         node.logins
             .accepted(sent_id, sent_user, origin.peer.ip(), node.steady_ms() / 1000);
         if let Some(user) = access.user().map(cluster::shown_user) {
-            info!(target: "audit", event = "login", by = access.admission.by.as_str(), client_id = ?&**client, ?user,
+            info!(target: "audit", event = "login", by = access.login.by.as_str(), client_id = ?&**client, ?user,
                 address = %origin.peer, listener = %origin.listener);
         }
         node.sys.totals.connected(node.registry.len() as u64);

@@ -10,7 +10,7 @@ use cluster::proto::{Connect, ShardResponse, rejected::Reason, shard_response::R
 use cluster::{Cluster, ProposeError, is_other_user, split_at_token};
 use serde_json::{Map, Value};
 
-use crate::auth::AdmittedBy;
+use crate::auth::LoginMethod;
 use crate::auth::client_access::ClientAccess;
 
 /// Claims that identify the holder of a token, or the scope in which its subject is unique.
@@ -43,7 +43,7 @@ impl<'a> Identity<'a> {
 
     /// The client's identity, if the login service has accepted its user name.
     fn vouched(access: &'a ClientAccess) -> Option<Self> {
-        if access.admission.by != AdmittedBy::Http {
+        if access.login.by != LoginMethod::Http {
             return None;
         }
         Self::of(access.user()?)

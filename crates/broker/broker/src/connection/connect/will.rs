@@ -88,7 +88,7 @@ async fn check(
     let owner = access.owner(&node.live().limits);
     node.complete(
         &mut message,
-        Sender::Client(&access.admission.principal),
+        Sender::Client(&access.login.principal),
         Some(&owner),
     );
     node.check_text(client, &message)

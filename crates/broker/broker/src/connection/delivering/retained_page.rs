@@ -130,7 +130,7 @@ fn add(handle: &SessionHandle, part: &mut Part, stored: Publication) {
         return;
     };
     // A subscription may be wider than the access rules.
-    if !handle.mailbox.receive_filter.admits(message.publication.topic()) {
+    if !handle.mailbox.receive_filter.allows(message.publication.topic()) {
         return;
     }
     let control_characters = &handle.node.metrics.control_characters;

@@ -282,7 +282,7 @@ impl Publishing {
         if publish.message.has_owner() {
             publish.owner = Some(client.access.owner(&client.node.live().limits));
         }
-        let sender = Sender::Client(&client.access.admission.principal);
+        let sender = Sender::Client(&client.access.login.principal);
         client
             .node
             .complete(&mut publish.message, sender, publish.owner.as_ref());
@@ -298,7 +298,7 @@ impl Publishing {
         let topic = publish.message.publication.topic();
         let route = || self.work.publisher(client).route(&node.dispatcher, topic);
         match node.try_admit(source, &publish.message, publish.owner.as_ref(), route) {
-            Attempt::Decided(admitted) => self.admit(client, publish, admitted),
+            Attempt::Decided(admitted) => self.publish_or_refuse(client, publish, admitted),
             Attempt::Waits { for_room } => {
                 let has_own_answer = publish.packet_id.is_some();
                 operation.start(prepare(
@@ -315,7 +315,7 @@ impl Publishing {
 
     /// Stores or routes a message if it is `admitted`, and refuses it otherwise.
     #[inline(always)]
-    pub(super) fn admit(
+    pub(super) fn publish_or_refuse(
         &mut self,
         client: &mut Client,
         mut publish: PendingPublish,

@@ -12,7 +12,7 @@ use mqtt_topic::TopicName;
 
 use super::{Attachment, Client, Delivering, End};
 use crate::auth::client_access::{ClientAccess, Denied};
-use crate::auth::{AdmittedBy, author, bans};
+use crate::auth::{LoginMethod, author, bans};
 use crate::node::Node;
 use crate::routing::mailbox::Close;
 pub(super) use reauthentication::Method;
@@ -68,7 +68,7 @@ impl AccessHandler<'_> {
         if self.client.origin.is_revoked() {
             return Err(End::Revoked);
         }
-        check_admission(self.client)?;
+        check_login(self.client)?;
         self.renew_permissions(Changed::Rules)
     }
 
@@ -92,13 +92,13 @@ impl AccessHandler<'_> {
             }
             return Err(End::Banned(ban.into()));
         }
-        check_admission(self.client)?;
+        check_login(self.client)?;
         // A client of another tenant gets that tenant's topics and sessions when it connects again.
-        let principal = &access.admission.principal;
+        let principal = &access.login.principal;
         // A superuser from before there were tenants would reach the topics of all of them.
         let spans_tenants = access.tenant.is_none()
             && node.tenants().is_on()
-            && (access.admission.may_be_superuser
+            && (access.login.may_be_superuser
                 || principal.acl.as_deref() == Some(&Permissions::unrestricted()));
         if spans_tenants
             || !node
@@ -124,14 +124,14 @@ impl AccessHandler<'_> {
         client.access = ClientAccess::new(
             &*client.node.authenticator,
             client.node.config.auth.wide_subscriptions,
-            client.access.admission.clone(),
+            client.access.login.clone(),
             client.access.tenant.clone(),
         );
         client.access.grants = grants;
         let refuses = client.node.config.auth.denied_will == DeniedWill::Refuse;
         // The rules are checked again when the will is due, so a brief mistake need not delete it.
         let is_checked_later =
-            || changed == Changed::Rules && author::of(&client.access.admission.principal).is_some();
+            || changed == Changed::Rules && author::of(&client.access.login.principal).is_some();
         let is_lost = |topic: &mut Box<TopicName>| {
             !client.access.may_publish(topic) && (refuses || !is_checked_later())
         };
@@ -159,11 +159,11 @@ impl AccessHandler<'_> {
     }
 }
 
-fn check_admission(client: &Client) -> Result<(), End> {
-    let admission = &client.access.admission;
-    if client.node.authenticator.still_admits(admission) {
+fn check_login(client: &Client) -> Result<(), End> {
+    let accepted = &client.access.login;
+    if client.node.authenticator.still_accepts(accepted) {
         Ok(())
-    } else if admission.by == AdmittedBy::Anonymous {
+    } else if accepted.by == LoginMethod::Anonymous {
         Err(End::LoginRequired)
     } else {
         Err(End::Revoked)

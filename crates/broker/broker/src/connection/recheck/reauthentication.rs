@@ -56,7 +56,7 @@ impl AccessHandler<'_> {
             return Err(violation("AUTH with another method than CONNECT"));
         }
         let client = &*self.client;
-        let mut login = Login::new(&client.origin, &client.access.admission.principal.client_id);
+        let mut login = Login::new(&client.origin, &client.access.login.principal.client_id);
         if TOKEN_METHODS.contains(&&*method.name) {
             if packet.reason_code != ReasonCode::ReAuthenticate {
                 return Err(violation("AUTH with a token must have the reason code 0x19"));
@@ -75,8 +75,8 @@ impl AccessHandler<'_> {
                 method.exchange = Some(exchange);
                 self.answer(ReasonCode::ContinueAuthentication, Some(data))?;
             }
-            Step::Success(data, admission) => {
-                self.readmit(*admission)?;
+            Step::Success(data, accepted) => {
+                self.replace_login(*accepted)?;
                 self.answer(ReasonCode::Success, data)?;
             }
             Step::Refuse(reason) => return Err(refusal(reason, FAILED)),
@@ -87,7 +87,7 @@ impl AccessHandler<'_> {
     /// Finishes a renewal with the result of `check_token`.
     pub(crate) fn token_checked(&mut self, judgement: Option<Judgement>) -> Result<(), End> {
         match judgement {
-            Some(Ok(admission)) => self.readmit(admission)?,
+            Some(Ok(accepted)) => self.replace_login(accepted)?,
             // DISCONNECT has no reason code for wrong credentials.
             Some(Err(_)) => return Err(refusal(ReasonCode::NotAuthorized, FAILED)),
             None => return Err(End::Fault(Fault::Undecided)),
@@ -108,11 +108,11 @@ impl AccessHandler<'_> {
     }
 
     /// Takes on the new credentials. The session stays with the user and tenant that opened it.
-    fn readmit(&mut self, mut admission: AcceptedLogin) -> Result<(), End> {
+    fn replace_login(&mut self, mut accepted: AcceptedLogin) -> Result<(), End> {
         let name = |tenant: &Option<Arc<Tenant>>| tenant.as_ref().map(|tenant| tenant.name().to_owned());
         let tenants = self.client.node.tenants();
-        let tenant = tenants.of(&admission.principal, self.client.node.steady_ms());
-        let is_same = admission.principal.user == self.client.access.admission.principal.user
+        let tenant = tenants.of(&accepted.principal, self.client.node.steady_ms());
+        let is_same = accepted.principal.user == self.client.access.login.principal.user
             && tenant.is_ok_and(|tenant| name(&tenant) == name(&self.client.access.tenant));
         if !is_same {
             return Err(End::Protocol(ProtocolError::new(
@@ -120,14 +120,14 @@ impl AccessHandler<'_> {
                 "re-authentication must not change the user or tenant",
             )));
         }
-        if !self.client.node.authenticator.still_admits(&admission) {
+        if !self.client.node.authenticator.still_accepts(&accepted) {
             return Err(End::Revoked);
         }
         if self.client.access.tenant.is_none() && tenants.is_on() {
             // A superuser without a tenant would reach the topics of all tenants.
-            admission.demote();
+            accepted.demote();
         }
-        self.client.access.admission = admission;
+        self.client.access.login = accepted;
         self.renew_permissions(Changed::Login)
     }
 }

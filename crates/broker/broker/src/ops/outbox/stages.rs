@@ -77,7 +77,7 @@ impl Stages {
 
     /// Whether the next message may join. Otherwise the earlier ones have to be marked as done
     /// first.
-    pub(super) fn admits(&self, path: Path, message: &OutboxMessage) -> bool {
+    pub(super) fn may_add(&self, path: Path, message: &OutboxMessage) -> bool {
         let stage = self.stage_for(path, message);
         // A client that subscribes between two stages would get the older message of a topic last,
         // if the batch is repeated.

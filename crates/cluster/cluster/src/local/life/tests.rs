@@ -18,9 +18,9 @@ struct ObservedNode {
     life: Life,
     distort: Distortion,
     now: Instant,
-    /// The end of the last lease that this incarnation got after its admission.
+    /// The end of the last lease that this incarnation got after it joined.
     granted_until: Instant,
-    is_admitted: bool,
+    has_joined: bool,
     is_sick: bool,
     is_alone: bool,
     is_contradicted: bool,
@@ -41,7 +41,7 @@ impl ObservedNode {
             distort,
             now,
             granted_until: now,
-            is_admitted: false,
+            has_joined: false,
             is_sick: false,
             is_alone: false,
             is_contradicted: false,
@@ -62,7 +62,7 @@ impl ObservedNode {
 
     fn may_serve(&self) -> bool {
         let has_lease = self.is_alone || self.now < self.granted_until;
-        has_lease && self.is_admitted && !self.is_sick && !self.is_contradicted && !self.has_left
+        has_lease && self.has_joined && !self.is_sick && !self.is_contradicted && !self.has_left
     }
 
     fn note_break(&mut self) {
@@ -76,15 +76,15 @@ impl ObservedNode {
 
     fn note_event(&mut self, event: LifeEvent) {
         match event {
-            LifeEvent::Admitted => self.is_admitted = true,
-            LifeEvent::Answered(LeaseAnswer::Granted { until, .. }) if self.is_admitted => {
+            LifeEvent::Joined => self.has_joined = true,
+            LifeEvent::Answered(LeaseAnswer::Granted { until, .. }) if self.has_joined => {
                 self.granted_until = self.granted_until.max(until);
             }
             LifeEvent::Answered(LeaseAnswer::Sick) => self.is_sick = true,
             LifeEvent::Answered(LeaseAnswer::Refused) => self.first_valid_attempt = self.attempts.len(),
             LifeEvent::Promised(index) => self.promised = self.promised.max(index),
             LifeEvent::DataChecked(data) => self.is_contradicted = data == DataState::Contradicted,
-            LifeEvent::DeclaredDown => self.is_admitted = false,
+            LifeEvent::DeclaredDown => self.has_joined = false,
             LifeEvent::Retired => self.has_left = true,
             LifeEvent::BecameAlone => self.is_alone = true,
             LifeEvent::GotPeers => self.is_alone = false,
@@ -108,7 +108,7 @@ impl ObservedNode {
             LifeAction::CatchUp(attempt) => self.attempts.push(attempt),
             LifeAction::Next(RenewalStep::BeginIncarnation) => {
                 prop_assert!(!self.has_clients);
-                self.is_admitted = false;
+                self.has_joined = false;
                 self.is_sick = false;
                 self.granted_until = self.now;
             }
@@ -166,7 +166,7 @@ impl ObservedNode {
     fn heal(&mut self) {
         self.handle(LifeEvent::DataChecked(DataState::Current));
         for _ in 0..2 {
-            self.handle(LifeEvent::Admitted);
+            self.handle(LifeEvent::Joined);
             if let Some(LifeAction::CatchUp(attempt)) = self.handle(self.grant(Duration::ZERO)).pop() {
                 self.handle(LifeEvent::CaughtUp(attempt, self.promised));
             }
@@ -197,7 +197,7 @@ fn peers(is_cut_off: bool, others_serve: bool) -> LifeEvent {
 
 fn any_step() -> impl Strategy<Value = Step> {
     let usual = vec![
-        LifeEvent::Admitted,
+        LifeEvent::Joined,
         LifeEvent::GotPeers,
         LifeEvent::DataChecked(DataState::Current),
         peers(false, false),
