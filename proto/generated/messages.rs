@@ -4408,7 +4408,7 @@ pub mod call_request {
         #[prost(message, tag = "43")]
         ReadBody(super::ReadBody),
         #[prost(message, tag = "44")]
-        ClaimTopics(super::ClaimTopics),
+        LockTopics(super::LockTopics),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4522,7 +4522,7 @@ pub struct ReadBody {
 /// Asks the leader of these topics' shards to let one publisher's node store and route their
 /// retained messages. The answer is `done`, or BUSY if others use one of them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ClaimTopics {
+pub struct LockTopics {
     /// A random number for the publisher. Its claims may overlap.
     #[prost(fixed64, tag = "1")]
     pub owner: u64,

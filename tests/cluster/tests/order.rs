@@ -78,7 +78,7 @@ async fn a_burst_of_retained_messages_keeps_its_order_across_topics() -> Result<
         subscribe(host, "homie/#", 1).await?;
     }
     for round in 0..24 {
-        // Three authors compete for the same topics, so that their claims are refused.
+        // Three authors compete for the same topics, so that their topic locks are refused.
         let authors = if round % 2 == 0 { 1 } else { 3 };
         let authors: Vec<_> = (0..authors)
             .map(|author| format!("device-{round}-{author}"))

@@ -91,8 +91,8 @@ fn retained_and_plain_messages_share_their_round_trips_and_keep_their_order() {
     );
 }
 
-/// Rivals refuse each other's claims, so their bursts take longer than an ending connection usually
-/// has.
+/// Rivals refuse each other's topic locks, so their bursts take longer than an ending connection
+/// usually has.
 #[test]
 fn bursts_of_rivals_arrive_after_their_disconnects() {
     for_seeds("bursts_of_rivals_arrive_after_their_disconnects", |seed| {

@@ -151,10 +151,10 @@ fn unordered_routing_of_retained_messages_is_caught() {
 }
 
 #[test]
-fn two_claims_on_one_topic_are_caught() {
+fn two_locks_on_one_topic_are_caught() {
     is_caught("ends on", |seed| {
         let mut options = sound(seed, 7500);
-        options.faults.grants_all_claims = true;
+        options.faults.grants_all_topic_locks = true;
         run(&options, async |world| contest(&world, 7).await)
     });
 }

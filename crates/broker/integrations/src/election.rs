@@ -2,7 +2,7 @@
 //! while it is chosen.
 //!
 //! A *source* is an integration that publishes in this cluster. It runs only on a node with a
-//! lease, and only under an epoch that the node has claimed. Its messages carry that epoch, so the
+//! lease, and only under an epoch that the node was granted. Its messages carry that epoch, so the
 //! destinations can refuse those of a runner that was replaced.
 
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         chosen_until: None,
         others: 0,
         epoch: None,
-        claim: None,
+        epoch_request: None,
         running: None,
         history: Arc::default(),
     };
@@ -165,9 +165,9 @@ struct LocalCandidate {
     chosen_until: Option<Instant>,
     /// The number of other candidates.
     others: u32,
-    /// The last epoch that this node has claimed for a source, and the claim that is under way.
+    /// The last epoch that this node got for a source, and the request that is under way.
     epoch: Option<u64>,
-    claim: Option<JoinHandle<Option<u64>>>,
+    epoch_request: Option<JoinHandle<Option<u64>>>,
     running: Option<(Arc<Run>, JoinHandle<()>)>,
     /// It is kept only for a run that follows at once, with the same target.
     history: Arc<History>,
@@ -196,9 +196,9 @@ impl LocalCandidate {
             tokio::select! {
                 biased;
                 _ = wait_for(self.running.as_mut().map(|(_, task)| task)) => self.running = None,
-                claimed = wait_for(self.claim.as_mut()) => {
-                    self.epoch = claimed.ok().flatten();
-                    self.claim = None;
+                granted = wait_for(self.epoch_request.as_mut()) => {
+                    self.epoch = granted.ok().flatten();
+                    self.epoch_request = None;
                 }
                 Ok(()) = self.definition.changed() => {}
                 () = streams.changed(generation) => {}
@@ -222,10 +222,10 @@ impl LocalCandidate {
         definition.is_source && self.epoch != Some(stream.runner_epoch)
     }
 
-    fn begin_claim(&mut self, name: String) {
+    fn begin_epoch_request(&mut self, name: String) {
         let streams = Arc::clone(self.operator.cluster().streams());
-        self.claim = Some(tokio::spawn(async move {
-            let epoch = streams.claim_epoch(&name).await;
+        self.epoch_request = Some(tokio::spawn(async move {
+            let epoch = streams.request_epoch(&name).await;
             if epoch.is_none() {
                 sleep(REPORT_INTERVAL).await;
             }
@@ -291,9 +291,9 @@ impl LocalCandidate {
         let mut wanted = stream.filter(|stream| may_run && !stream.is_paused);
         if let Some(stream) = wanted.take_if(|stream| self.lacks_epoch(definition, stream))
             && self.running.is_none()
-            && self.claim.is_none()
+            && self.epoch_request.is_none()
         {
-            self.begin_claim(stream.name.clone());
+            self.begin_epoch_request(stream.name.clone());
         }
         match (&self.running, wanted) {
             (Some((run, _)), Some(stream))

@@ -15,8 +15,8 @@ pub fn key_of(text: &str) -> u32 {
     (hash_of(text) >> 32) as u32
 }
 
-/// The claim of a group's member to a key; the highest one wins (rendezvous hashing). A member that
-/// joins or leaves moves no key between the others.
+/// The score of a group's member for a key; the highest one wins (rendezvous hashing). A member
+/// that joins or leaves moves no key between the others.
 pub fn rank(member_key: u32, key: u32) -> u64 {
     mix(mix(u64::from(member_key) << 32 | u64::from(key)))
 }

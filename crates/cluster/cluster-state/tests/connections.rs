@@ -532,7 +532,7 @@ fn existing_only_rejects_clients_without_a_live_session() {
         existing_only: true,
         ..connect
     };
-    let claim = |shard: &mut Shard, connect| match shard.apply(Command::Connect(only(connect))) {
+    let acquire = |shard: &mut Shard, connect| match shard.apply(Command::Connect(only(connect))) {
         Response::Connected(connected) => Some(connected.session_present),
         Response::Rejected(rejected) => {
             assert_eq!(rejected.reason(), Reason::NoSession);
@@ -540,7 +540,7 @@ fn existing_only_rejects_clients_without_a_live_session() {
         }
         other => panic!("{other:?}"),
     };
-    assert_eq!(claim(&mut shard, persistent("t/new")), None);
+    assert_eq!(acquire(&mut shard, persistent("t/new")), None);
     assert_eq!(shard.state.sessions_in("t"), 0);
 
     let resuming = Connect {
@@ -556,14 +556,14 @@ fn existing_only_rejects_clients_without_a_live_session() {
         [shard.state.sessions_in("t"), shard.state.sessions_in("u")],
         [2, 1]
     );
-    assert_eq!(claim(&mut shard, resuming.clone()), Some(true));
+    assert_eq!(acquire(&mut shard, resuming.clone()), Some(true));
     // Clean Start replaces an existing session.
-    assert_eq!(claim(&mut shard, clean("t/persistent")), Some(false));
+    assert_eq!(acquire(&mut shard, clean("t/persistent")), Some(false));
     let again = shard.connect_with(resuming.clone());
     shard.apply(Command::Disconnect(disconnect("t/persistent", again.epoch)));
     shard.now_ms += 61_000;
     assert_eq!(
-        claim(&mut shard, resuming.clone()),
+        acquire(&mut shard, resuming.clone()),
         None,
         "the session has expired"
     );

@@ -238,9 +238,9 @@ impl Health {
         self.joined.lock().insert(node, Instant::now());
     }
 
-    /// Drops a report's new claims that a peer is unreachable, if that peer joined within the last
-    /// lease. Such a claim takes about a lease to arise, so it is about the time before the
-    /// restart.
+    /// Drops a report's new statements that a peer is unreachable, if that peer joined within the
+    /// last lease. Such a statement takes about a lease to arise, so it is about the time before
+    /// the restart.
     fn drop_outdated_complaints(&self, report: &mut HealthReport, previous: &HealthReport, lease: Duration) {
         let mut joined = self.joined.lock();
         joined.retain(|_, at| at.elapsed() < lease);

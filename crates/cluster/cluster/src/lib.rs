@@ -73,7 +73,7 @@ pub use room::{MemoryUse, Resource, Room, Verdict, memory_marks};
 pub use routes::{Destinations, ForwardDone, Routes, Unannounced};
 pub use sessions::{ConnectTicket, ConnectTurn, NotAdmitted, PreviousConnection, Sessions, SubscribeRoom};
 pub use shard::{
-    Done, ForwardedRetained, NamedBody, RetainedBarrier, RetainedRead, RetainedRoom, Shards, TopicClaim,
+    Done, ForwardedRetained, NamedBody, RetainedBarrier, RetainedRead, RetainedRoom, Shards, TopicLock,
     TopicTurn, command, name_hash, retained_source,
 };
 pub use storage::LAYOUT;

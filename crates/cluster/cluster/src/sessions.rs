@@ -1,4 +1,4 @@
-//! Decides which connection *owns* a session: a CONNECT claims the session in its shard, a later
+//! Decides which connection *owns* a session: a CONNECT acquires the session in its shard, a later
 //! one takes it over, and a node's failure ends its connections.
 
 mod admission;

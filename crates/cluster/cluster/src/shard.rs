@@ -28,7 +28,7 @@ mod retained_barrier;
 mod retained_pages;
 mod retained_questions;
 mod slot;
-mod topic_claims;
+mod topic_locks;
 mod topic_turns;
 
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub(crate) use remote_queues::RemoteQueues;
 pub use retained_barrier::RetainedBarrier;
 pub use retained_pages::{RetainedRead, RetainedRoom};
 pub(crate) use slot::{ShardTarget, Slot};
-pub use topic_claims::TopicClaim;
+pub use topic_locks::TopicLock;
 pub use topic_turns::{TopicTurn, name_hash};
 
 /// All shards of the cluster.

@@ -1,12 +1,12 @@
 //! Accepts a client: from the first byte of its connection to the CONNACK.
 //!
 //! `check_connect` checks the node's state, bans, credentials, tenant, will and connection limits,
-//! under a timeout. Only then does `claim` take over the client id and its session. So a client
+//! under a timeout. Only then does `acquire` take over the client id and its session. So a client
 //! with a wrong password never closes the connection that has its client id.
 //!
 //! A future is as large as its largest branch, so the steps that few clients take are boxed.
 
-mod claim;
+mod acquire;
 mod refusal;
 mod renewed_token;
 mod stored_filters;
@@ -76,13 +76,13 @@ pub(crate) async fn accept<S: Stream>(
         Err(_) => Err(Refusal::Explained(Rejected::Timeout, Cause::slow_login())),
         Ok(checked) => checked,
     };
-    // The timeout ends here: claiming the client id must not be cancelled half-way.
+    // The timeout ends here: acquiring the client id must not be cancelled half-way.
     let result = match checked {
         Ok(connect) => {
-            let claiming = std::pin::pin!(arrival.claim(connect));
+            let acquiring = std::pin::pin!(arrival.acquire(connect));
             match slot {
-                Some(slot) => slot.await_cluster(claiming).await,
-                None => claiming.await,
+                Some(slot) => slot.await_cluster(acquiring).await,
+                None => acquiring.await,
             }
         }
         Err(refusal) => Err(refusal),
@@ -96,7 +96,7 @@ pub(crate) async fn accept<S: Stream>(
     }
 }
 
-/// A CONNECT that passed all checks, before its client id is claimed.
+/// A CONNECT that passed all checks, before its client id is acquired.
 struct CheckedConnect {
     handshake: Handshake,
     /// The client id, in the tenant's topic space.
@@ -172,7 +172,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let handshake = self.negotiate(&connect)?;
         // Bans are checked before the expensive login, and again with the verified names.
         self.check_bans(connect.version, connect.username.as_deref(), None)?;
-        // If users or rules are reloaded from here on, `claim` has the connection checked again.
+        // If users or rules are reloaded from here on, `acquire` has the connection checked again.
         let generation = self.node.authenticator.generation();
         let (mut accepted, authentication_data) = self.authenticate(&connect, &handshake).await?;
         slot.inspect(|slot| slot.complete());

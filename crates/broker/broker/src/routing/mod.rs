@@ -6,13 +6,13 @@
 
 pub(crate) mod assignment;
 pub(crate) mod backlog;
-pub(crate) mod claimed_run;
 pub(crate) mod dispatcher;
 pub(crate) mod distribute;
 pub(crate) mod forward;
 pub(crate) mod handover;
 pub(crate) mod incoming;
 pub(crate) mod local_batch;
+pub(crate) mod locked_run;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
 pub(crate) mod message;

@@ -4,8 +4,8 @@
 //! highest wins. To "fence" an epoch is to close the client's connection unless that is newer.
 //!
 //! A fence can arrive early: a client gets epoch 5 here, and reconnects elsewhere before this node
-//! has registered it. So a connection holds a `Claim` while it asks the shard. The claim records
-//! the fence, and `enter` then refuses the connection.
+//! has registered it. So a connection is a `Contender` while it asks the shard. The registry
+//! records the fence, and `enter` then refuses the connection.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ const STALLED_IN_FLIGHT: u32 = 10;
 const STALLED_WAITING_BYTES: u64 = 64 * 1024;
 const STALLED_NAMES_MAX: usize = 3;
 
-/// A connection whose claim to its client id has succeeded.
+/// A connection that has acquired its client id.
 #[derive(Clone, Debug)]
 pub(crate) struct Connected {
     pub(crate) epoch: Epoch,
@@ -104,44 +104,44 @@ pub(crate) struct Registry {
 #[derive(Default, Debug)]
 struct Clients {
     connected: HashMap<ByteString, Connected>,
-    claims: HashMap<ByteString, Claims>,
+    contenders: HashMap<ByteString, Contenders>,
 }
 
-/// Connections that are claiming the same client id.
+/// Connections that contend for the same client id.
 #[derive(Default, Debug)]
-struct Claims {
+struct Contenders {
     count: usize,
-    /// The `Claim::number` of the newest claim.
+    /// The `Contender::number` of the newest one.
     latest: u64,
-    /// The highest epoch that was fenced since the first of these claims began.
+    /// The highest epoch that was fenced since the first of them began.
     fenced: Option<u64>,
 }
 
-/// A connection that is claiming a client id. A fence that arrives before it is registered takes
+/// A connection that is acquiring a client id. A fence that arrives before it is registered takes
 /// effect.
 #[derive(Debug)]
-pub(crate) struct Claim<'a> {
+pub(crate) struct Contender<'a> {
     registry: &'a Registry,
     client: ByteString,
     number: u64,
 }
 
-impl Claim<'_> {
-    /// Whether a later connection to this node has claimed the same client id.
+impl Contender<'_> {
+    /// Whether a later connection to this node has asked for the same client id.
     pub(crate) fn is_overtaken(&self) -> bool {
         let clients = self.registry.part_of(&self.client);
-        let claims = clients.claims.get(&self.client);
-        claims.is_some_and(|claims| claims.latest > self.number)
+        let contenders = clients.contenders.get(&self.client);
+        contenders.is_some_and(|contenders| contenders.latest > self.number)
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for Contender<'_> {
     fn drop(&mut self) {
         let mut clients = self.registry.part_of(&self.client);
-        if let Some(claims) = clients.claims.get_mut(&self.client) {
-            claims.count -= 1;
-            if claims.count == 0 {
-                clients.claims.remove(&self.client);
+        if let Some(contenders) = clients.contenders.get_mut(&self.client) {
+            contenders.count -= 1;
+            if contenders.count == 0 {
+                clients.contenders.remove(&self.client);
             }
         }
     }
@@ -164,32 +164,39 @@ impl Registry {
         self.part_of(client).connected.get(client).cloned()
     }
 
-    /// The number of connections on this node that have a client id, or are claiming it.
+    /// The number of connections on this node that have a client id, or contend for it.
     pub(crate) fn contenders(&self, client: &str) -> usize {
         let clients = self.part_of(client);
-        let claims = clients.claims.get(client).map_or(0, |claims| claims.count);
-        claims + usize::from(clients.connected.contains_key(client))
+        let contenders = clients
+            .contenders
+            .get(client)
+            .map_or(0, |contenders| contenders.count);
+        contenders + usize::from(clients.connected.contains_key(client))
     }
 
-    /// Begins a claim. Call it before the client's shard is asked, and keep it until `enter`.
-    pub(crate) fn claim(&self, client: ByteString) -> Claim<'_> {
+    /// Adds a contender. Call it before the client's shard is asked, and keep the result until
+    /// `enter`.
+    pub(crate) fn contend(&self, client: ByteString) -> Contender<'_> {
         let mut clients = self.part_of(&client);
-        let claims = clients.claims.entry(client.clone()).or_default();
-        claims.count += 1;
-        claims.latest += 1;
-        Claim {
+        let contenders = clients.contenders.entry(client.clone()).or_default();
+        contenders.count += 1;
+        contenders.latest += 1;
+        Contender {
             registry: self,
             client,
-            number: claims.latest,
+            number: contenders.latest,
         }
     }
 
     /// Registers a connection and closes an older one. Returns false if a newer connection exists,
     /// here or on another node.
-    pub(crate) fn enter(&self, claim: Claim<'_>, connected: Connected) -> bool {
-        let mut clients = self.part_of(&claim.client);
-        let client = claim.client.clone();
-        let fenced = clients.claims.get(&client).and_then(|claims| claims.fenced);
+    pub(crate) fn enter(&self, contender: Contender<'_>, connected: Connected) -> bool {
+        let mut clients = self.part_of(&contender.client);
+        let client = contender.client.clone();
+        let fenced = clients
+            .contenders
+            .get(&client)
+            .and_then(|contenders| contenders.fenced);
         if fenced.is_some_and(|fenced| fenced >= connected.epoch.0) {
             return false;
         }
@@ -231,10 +238,10 @@ impl Registry {
         let mut clients = self.part_of(client);
         // An administrative close passes `Epoch::MAX`. That must not affect a connection that is
         // opening the next session.
-        if let Some(claims) = clients.claims.get_mut(client)
+        if let Some(contenders) = clients.contenders.get_mut(client)
             && epoch != Epoch::MAX
         {
-            claims.fenced = claims.fenced.max(Some(epoch.0));
+            contenders.fenced = contenders.fenced.max(Some(epoch.0));
         }
         let known = clients.connected.get(client)?;
         if known.epoch > epoch {
@@ -394,7 +401,7 @@ mod tests {
     fn stalls_after(in_flight: u32, bytes: u64, replaced: u32) -> Option<u32> {
         let registry = Registry::default();
         let client = connected(Epoch(1));
-        assert!(registry.enter(registry.claim("c".into()), client.clone()));
+        assert!(registry.enter(registry.contend("c".into()), client.clone()));
         client.facts.in_flight.store(in_flight, Relaxed);
         let received = Flow {
             bytes,
@@ -428,7 +435,7 @@ mod tests {
         let registry = Registry::default();
         let client = connected(Epoch(1));
         client.facts.in_flight.store(5, Relaxed);
-        assert!(registry.enter(registry.claim("c".into()), client));
+        assert!(registry.enter(registry.contend("c".into()), client));
         assert_eq!(registry.check_deliveries(1000, |_| 1_000_000).stalled, 0);
         assert_eq!(registry.check_deliveries(2000, |_| 500).stalled, 0);
         assert_eq!(registry.check_deliveries(2000, |_| 1_000_000).stalled, 1);
@@ -437,23 +444,23 @@ mod tests {
     #[test]
     fn a_fence_that_comes_before_its_connection_is_not_forgotten() {
         let registry = Registry::default();
-        let claim = registry.claim("c".into());
+        let contender = registry.contend("c".into());
         assert!(registry.fence("c", Epoch(3), Close::TakenOver).is_none());
-        assert!(!registry.enter(claim, connected(Epoch(3))));
-        let claim = registry.claim("c".into());
+        assert!(!registry.enter(contender, connected(Epoch(3))));
+        let contender = registry.contend("c".into());
         assert!(
-            registry.enter(claim, connected(Epoch(3))),
-            "only what is being claimed remembers"
+            registry.enter(contender, connected(Epoch(3))),
+            "only a contender remembers"
         );
     }
 
     #[test]
-    fn a_claim_stays_overtaken_after_the_later_one_has_ended() {
+    fn a_contender_stays_overtaken_after_the_later_one_has_ended() {
         let registry = Registry::default();
-        let first = registry.claim("c".into());
-        drop(registry.claim("other".into()));
+        let first = registry.contend("c".into());
+        drop(registry.contend("other".into()));
         assert!(!first.is_overtaken());
-        let second = registry.claim("c".into());
+        let second = registry.contend("c".into());
         assert!(!second.is_overtaken());
         assert!(registry.enter(second, connected(Epoch(1))));
         assert!(first.is_overtaken());
@@ -462,7 +469,7 @@ mod tests {
     #[test]
     fn a_fence_leaves_a_newer_connection_alone() {
         let registry = Registry::default();
-        assert!(registry.enter(registry.claim("c".into()), connected(Epoch(4))));
+        assert!(registry.enter(registry.contend("c".into()), connected(Epoch(4))));
         assert!(registry.fence("c", Epoch(3), Close::TakenOver).is_none());
         assert!(registry.fence("c", Epoch(4), Close::TakenOver).is_some());
     }

@@ -2,7 +2,7 @@
 //! on the retained value even if several clients publish at the same time.
 //!
 //! The leader of a topic's shard stores and routes. Other nodes forward their retained messages to
-//! it, unless they have claimed the topics: see `claimed_run`.
+//! it, unless they have locked the topics: see `locked_run`.
 //!
 //! For example, two clients publish `on` and `off` to one topic. If the shard stores `off` last,
 //! subscribers must get `off` last. So a batch is routed only when all its shards have answered,
@@ -83,7 +83,7 @@ struct Batch {
     /// Shards that failed to store their part, and why.
     failed: SmallVec<(ShardId, Reply), 1>,
     routed: oneshot::Sender<Routed>,
-    /// Keeps other publishers from claiming the topics until the destinations have answered.
+    /// Keeps other publishers from locking the topics until the destinations have answered.
     turn: Option<TopicTurn>,
 }
 
@@ -216,7 +216,7 @@ fn from_peer(message: RetainedMessage) -> Option<RetainedPublish> {
     })
 }
 
-/// Proposes messages before it returns, unless another publisher has claimed one of their topics.
+/// Proposes messages before it returns, unless another publisher has locked one of their topics.
 /// The future waits for their destinations.
 fn publish_here(
     dispatcher: &Arc<Dispatcher>,

@@ -88,7 +88,7 @@ impl Announcements {
     }
 
     /// Filters after `after` that are announced or have a subscription above QoS 0, in order.
-    fn claimed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
+    fn announced_or_needed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
         let after = (Bound::Excluded(after), Bound::Unbounded);
         let mut announced = self.announced.range::<str, _>(after).peekable();
         let mut missing = self.missing.range::<str, _>(after).peekable();
@@ -188,14 +188,14 @@ impl ShardState {
 
     /// Filters after `after` that need a route to this shard, in order.
     pub fn routes_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
-        let claimed = self.claimed_after(after);
-        claimed.filter(|filter| !self.announcements.unused.contains(*filter))
+        let filters = self.announced_or_needed_after(after);
+        filters.filter(|filter| !self.announcements.unused.contains(*filter))
     }
 
     /// Like `routes_after`, plus the announced filters that no subscription needs. These must keep
     /// their routes, because a new subscription would not announce them again.
-    pub fn claimed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
-        self.announcements.claimed_after(after)
+    pub fn announced_or_needed_after(&self, after: &str) -> impl Iterator<Item = &Arc<str>> {
+        self.announcements.announced_or_needed_after(after)
     }
 
     /// The filters whose routes count as known to all nodes.

@@ -77,7 +77,7 @@ calls! {
 
     // Retained messages
     PublishRetained as Body::PublishRetained => RetainedPublished(RetainedPublished), Waiting, ROUTING_CALL;
-    ClaimTopics as Body::ClaimTopics => Done(Empty), Waiting, PROMPT_CALL;
+    LockTopics as Body::LockTopics => Done(Empty), Waiting, PROMPT_CALL;
     SurveyRetained as Body::SurveyRetained => RetainedSurvey(RetainedSurvey), Data, PROMPT_CALL;
     ReadRetained as Body::ReadRetained => Retained(Retained), Data, READ_CALL;
     ReadRetainedPages as Body::ReadRetainedPages => RetainedPages(RetainedPages), Data, READ_CALL;

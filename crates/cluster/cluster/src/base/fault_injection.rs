@@ -211,8 +211,8 @@ flags! {
     blames_full_lines,
     /// Each call carries its large bodies itself.
     repeats_bodies,
-    /// Every claim on retained topics is granted.
-    grants_all_claims,
+    /// Every lock on retained topics is granted.
+    grants_all_topic_locks,
     /// A run of a publisher's messages is routed without waiting for the one before it.
     overtakes_runs,
     /// Sessions age while the whole cluster is off, whatever their interval.

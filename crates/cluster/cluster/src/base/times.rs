@@ -105,11 +105,11 @@ pub const DOWN_AFTER_MAX: Duration = ANNOUNCE_TIMEOUT.saturating_sub(FAILOVER).s
 
 const _: () = assert!(is_shorter(DEFAULT_DOWN_AFTER, DOWN_AFTER_MAX));
 
-// Claims on retained topics
+// Locks on retained topics
 
-pub(crate) const CLAIM_RENEWAL: Duration = ms(1000);
-/// A claim ends this long after its last renewal. Its node has lost its lease by then.
-pub(crate) const CLAIM_TIME: Duration = DEFAULT_DOWN_AFTER;
+pub(crate) const TOPIC_LOCK_RENEWAL: Duration = ms(1000);
+/// A lock ends this long after its last renewal. Its node has lost its lease by then.
+pub(crate) const TOPIC_LOCK_TIME: Duration = DEFAULT_DOWN_AFTER;
 
 // Time limits of calls, by what the peer has to do. `calls.rs` gives each request one of them.
 

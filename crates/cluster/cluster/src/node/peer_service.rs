@@ -305,7 +305,7 @@ impl Node {
                 }
             }
             Body::PublishRetained(request) => self.shards.answer_retained_publish(request, reply),
-            Body::ClaimTopics(claim) => reply.send(self.shards.answer_claim(&claim)),
+            Body::LockTopics(request) => reply.send(self.shards.answer_lock(&request)),
             Body::QueuesGrew(grew) => {
                 self.shards.queues_grew(NodeId(from.node), &grew);
                 reply.send(call_response::Body::Done(Empty {}));

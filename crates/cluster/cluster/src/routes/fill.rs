@@ -202,7 +202,9 @@ impl Routes {
                 // A node that uses a later pattern knows the holder, too.
                 let patterns = self.patterns();
                 group.machine.read_applied(|state, version| {
-                    let filters = state.claimed_after(&read.behind).map(|filter| &**filter);
+                    let filters = state
+                        .announced_or_needed_after(&read.behind)
+                        .map(|filter| &**filter);
                     page_of(filters, usize::MAX, |filter| {
                         (is_wanted(filter) && patterns.is_keyed(filter))
                             .then(|| shard_route(shard, filter, true, version))

@@ -1,4 +1,4 @@
-//! Claiming and ending sessions. A large session ends in parts, so that no log entry takes long to
+//! Acquiring and ending sessions. A large session ends in parts, so that no log entry takes long to
 //! apply.
 //!
 //! For example, a clean start replaces a session with 2,500 queued messages. Each `Connect`
@@ -38,7 +38,7 @@ impl Sessions {
         self.shards.request(shard, discard).await.map(drop)
     }
 
-    /// Claims a client id for a connection.
+    /// Acquires a client id for a connection.
     ///
     /// # Errors
     /// The shard has no leader with a quorum, or this node is stopping.

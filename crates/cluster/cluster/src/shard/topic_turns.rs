@@ -2,26 +2,26 @@
 //!
 //! A subscriber's last message equals the retained value only if messages are routed in the order
 //! in which they are stored. So one party at a time does both. That is either this leader, with a
-//! *turn*, or a publisher's node, with a *claim* that it renews. For example, if node B has claimed
-//! `a/b`, the leader's own message for `a/b` waits until that claim is released or expires.
+//! *turn*, or a publisher's node, with a *lock* that it renews. For example, if node B has locked
+//! `a/b`, the leader's own message for `a/b` waits until that lock is released or expires.
 //!
 //! Invariants:
-//! - All claims on a topic have the same owner.
-//! - A claim never waits here. It is refused if another owner has claimed one of its topics, or if
-//!   a turn exists for one. So claims can neither block each other nor starve the leader.
+//! - All locks on a topic have the same owner.
+//! - A lock never waits here. It is refused if another owner has locked one of its topics, or if
+//!   a turn exists for one. So locks can neither block each other nor starve the leader.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use cluster_proto::ClaimTopics;
+use cluster_proto::LockTopics;
 use hash_maps::HashMap;
 use hash_maps::fast::FixedState;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::base::times::{CLAIM_RENEWAL, CLAIM_TIME};
+use crate::base::times::{TOPIC_LOCK_RENEWAL, TOPIC_LOCK_TIME};
 
 #[derive(Default)]
 pub(super) struct TopicTurns {
@@ -33,8 +33,8 @@ pub(super) struct TopicTurns {
 struct State {
     /// The topics in use, by their hashes. Two with the same hash merely share their turns.
     topics: HashMap<u64, TopicUsers>,
-    /// The topic hashes and the expiry time of each claim, by its owner and number.
-    claims: BTreeMap<(u64, u64), (Vec<u64>, Instant)>,
+    /// The topic hashes and the expiry time of each lock, by its owner and number.
+    locks: BTreeMap<(u64, u64), (Vec<u64>, Instant)>,
     swept_at: Option<Instant>,
 }
 
@@ -42,8 +42,8 @@ struct State {
 struct TopicUsers {
     /// Number of messages that this leader routes, or that wait for their turn.
     messages: usize,
-    /// Number of claims on the topic, which all belong to `owner`.
-    claims: usize,
+    /// Number of locks on the topic, which all belong to `owner`.
+    locks: usize,
     owner: u64,
 }
 
@@ -72,46 +72,46 @@ impl TopicTurns {
         }
     }
 
-    /// Grants or renews a claim, or ends it if it names no topics. Returns false if it is refused.
-    pub(super) fn claim(&self, claim: &ClaimTopics) -> bool {
-        let id = (claim.owner, claim.number);
-        let end = Instant::now() + CLAIM_TIME;
+    /// Grants or renews a lock, or ends it if it names no topics. Returns false if it is refused.
+    pub(super) fn try_lock(&self, request: &LockTopics) -> bool {
+        let id = (request.owner, request.number);
+        let end = Instant::now() + TOPIC_LOCK_TIME;
         let mut state = self.state.lock();
-        if claim.topics.is_empty() {
-            if state.end_claim(id) {
+        if request.topics.is_empty() {
+            if state.release_lock(id) {
                 self.released.notify_waiters();
             }
             return true;
         }
-        if let Some((_, expiry)) = state.claims.get_mut(&id) {
+        if let Some((_, expiry)) = state.locks.get_mut(&id) {
             *expiry = end;
             return true;
         }
         state.sweep();
-        let keys: Vec<u64> = claim.topics.iter().map(|topic| name_hash(topic)).collect();
+        let keys: Vec<u64> = request.topics.iter().map(|topic| name_hash(topic)).collect();
         let mut used = keys.iter().filter_map(|key| state.topics.get(key));
-        if used.any(|users| users.messages > 0 || users.owner != claim.owner) {
+        if used.any(|users| users.messages > 0 || users.owner != request.owner) {
             return false;
         }
         for key in &keys {
             let users = state.topics.entry(*key).or_default();
-            users.claims += 1;
-            users.owner = claim.owner;
+            users.locks += 1;
+            users.owner = request.owner;
         }
-        state.claims.insert(id, (keys, end));
+        state.locks.insert(id, (keys, end));
         true
     }
 }
 
 impl State {
-    /// Removes a claim. Returns true if a turn waits for one of its topics.
-    fn end_claim(&mut self, id: (u64, u64)) -> bool {
-        let Some((keys, _)) = self.claims.remove(&id) else {
+    /// Removes a lock. Returns true if a turn waits for one of its topics.
+    fn release_lock(&mut self, id: (u64, u64)) -> bool {
+        let Some((keys, _)) = self.locks.remove(&id) else {
             return false;
         };
         let mut is_awaited = false;
         self.leave(&keys, |users| {
-            users.claims -= 1;
+            users.locks -= 1;
             is_awaited |= users.messages > 0;
         });
         is_awaited
@@ -123,39 +123,39 @@ impl State {
                 continue;
             };
             count_down(users);
-            if users.messages == 0 && users.claims == 0 {
+            if users.messages == 0 && users.locks == 0 {
                 self.topics.remove(key);
             }
         }
     }
 
-    /// Ends the claims of nodes that have fallen silent.
+    /// Ends the locks of nodes that have fallen silent.
     fn sweep(&mut self) {
         let now = Instant::now();
         if self
             .swept_at
-            .is_some_and(|swept_at| now < swept_at + CLAIM_RENEWAL)
+            .is_some_and(|swept_at| now < swept_at + TOPIC_LOCK_RENEWAL)
         {
             return;
         }
         self.swept_at = Some(now);
-        let expired = self.claims.iter().filter(|(_, (_, end))| *end <= now);
+        let expired = self.locks.iter().filter(|(_, (_, end))| *end <= now);
         let expired: Vec<_> = expired.map(|(id, _)| *id).collect();
         for id in expired {
-            self.end_claim(id);
+            self.release_lock(id);
         }
     }
 }
 
 impl TopicTurn {
-    /// Whether nobody has a claim on the topics. No new one is granted while this value exists.
+    /// Whether nobody has a lock on the topics. No new one is granted while this value exists.
     pub fn has_come(&self) -> bool {
         let mut state = self.turns.state.lock();
         state.sweep();
-        self.keys.iter().all(|key| state.topics[key].claims == 0)
+        self.keys.iter().all(|key| state.topics[key].locks == 0)
     }
 
-    /// Waits until the claims on the topics are released, or have expired.
+    /// Waits until the locks on the topics are released, or have expired.
     pub async fn wait(&self) {
         loop {
             let released = self.turns.released.notified();
@@ -163,7 +163,7 @@ impl TopicTurn {
                 return;
             }
             // An expiry wakes nobody.
-            let _ = timeout(CLAIM_RENEWAL, released).await;
+            let _ = timeout(TOPIC_LOCK_RENEWAL, released).await;
         }
     }
 }
@@ -181,9 +181,9 @@ impl Drop for TopicTurn {
 mod tests {
     use super::*;
 
-    fn claim(owner: u64, number: u64, topics: &str) -> ClaimTopics {
+    fn request(owner: u64, number: u64, topics: &str) -> LockTopics {
         let topics = topics.split_whitespace().map(str::to_owned).collect();
-        ClaimTopics {
+        LockTopics {
             owner,
             number,
             topics,
@@ -193,13 +193,13 @@ mod tests {
     #[test]
     fn a_topic_has_one_user_at_a_time_and_the_leader_is_not_starved() {
         let turns = Arc::<TopicTurns>::default();
-        assert!(turns.claim(&claim(1, 1, "a b")) && turns.claim(&claim(1, 2, "b b")));
-        assert!(!turns.claim(&claim(2, 1, "c b")));
+        assert!(turns.try_lock(&request(1, 1, "a b")) && turns.try_lock(&request(1, 2, "b b")));
+        assert!(!turns.try_lock(&request(2, 1, "c b")));
         let turn = turns.enter(["b", "c"].into_iter());
-        assert!(!turns.claim(&claim(1, 3, "b")));
+        assert!(!turns.try_lock(&request(1, 3, "b")));
         for number in [1, 2] {
             assert!(!turn.has_come());
-            turns.claim(&claim(1, number, ""));
+            turns.try_lock(&request(1, number, ""));
         }
         assert!(turn.has_come());
         drop(turn);
@@ -207,14 +207,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_claim_ends_unless_it_is_renewed() {
+    async fn a_lock_ends_unless_it_is_renewed() {
         let turns = Arc::<TopicTurns>::default();
-        turns.claim(&claim(1, 1, "a"));
+        turns.try_lock(&request(1, 1, "a"));
         let turn = turns.enter(["a"].into_iter());
         for _ in 0..5 {
-            assert!(timeout(CLAIM_TIME / 2, turn.wait()).await.is_err());
-            assert!(turns.claim(&claim(1, 1, "a")));
+            assert!(timeout(TOPIC_LOCK_TIME / 2, turn.wait()).await.is_err());
+            assert!(turns.try_lock(&request(1, 1, "a")));
         }
-        assert!(timeout(CLAIM_TIME + 2 * CLAIM_RENEWAL, turn.wait()).await.is_ok());
+        assert!(
+            timeout(TOPIC_LOCK_TIME + 2 * TOPIC_LOCK_RENEWAL, turn.wait())
+                .await
+                .is_ok()
+        );
     }
 }

@@ -133,10 +133,10 @@ impl Streams {
 
     /// Gets this node a new epoch as an integration's runner. On return, every node with a lease
     /// knows it. `None`: it was not confirmed, or another node has a later one.
-    pub async fn claim_epoch(&self, name: &str) -> Option<u64> {
+    pub async fn request_epoch(&self, name: &str) -> Option<u64> {
         let node = self.local.id.0;
-        let claim = change_integration::Field::Runner(node);
-        self.change_integration(name, claim).await.ok()?;
+        let change = change_integration::Field::Runner(node);
+        self.change_integration(name, change).await.ok()?;
         let stream = self.find(name)?;
         (stream.runner == node).then_some(stream.runner_epoch)
     }

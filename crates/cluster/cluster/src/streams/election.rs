@@ -8,7 +8,7 @@
 //! Nothing of this is replicated. A new leader keeps the node that says it is running, and chooses
 //! another only after all nodes have reported or `CANDIDATE_TIMEOUT` is over. Two nodes may both
 //! run for a moment, but a partition gives messages to only one of them. A runner that publishes in
-//! the cluster also needs an epoch from the meta group: see `Streams::claim_epoch`.
+//! the cluster also needs an epoch from the meta group: see `Streams::request_epoch`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

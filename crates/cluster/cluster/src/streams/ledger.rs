@@ -140,14 +140,14 @@ impl Ledger {
         self.unassign_queues();
         self.read_declined_again();
         let mut member = Member::new(&id.client);
-        let mut claimed = held.clone();
+        let mut inherited = held.clone();
         for other in self.members.values() {
-            claimed = claimed.without(&other.loans);
+            inherited = inherited.without(&other.loans);
         }
-        self.waiting.subtract(&claimed);
-        self.keyed.claim(&mut member, &claimed);
-        self.lent_to = self.lent_to.max(claimed.end());
-        member.loans = claimed;
+        self.waiting.subtract(&inherited);
+        self.keyed.inherit(&mut member, &inherited);
+        self.lent_to = self.lent_to.max(inherited.end());
+        member.loans = inherited;
         self.members.insert(id.clone(), member);
         self.members_changed();
     }

@@ -88,7 +88,7 @@ impl Watermark {
         let newest = newest_file(mount, directory)?.map(read).transpose()?;
         let synced = newest
             .as_ref()
-            .map_or(0, |(_, bytes)| newest_claim(&nonce, bytes));
+            .map_or(0, |(_, bytes)| newest_durable(&nonce, bytes));
         Ok(Self {
             nonce,
             newest,
@@ -180,16 +180,16 @@ fn newest_file(mount: &Mount, directory: &Path) -> Result<Option<PathBuf>, Stora
 
 /// Returns the highest write number that a later write recorded as durable. Log files are reused,
 /// so old records may follow; they are still true.
-fn newest_claim(nonce: &[u8; NONCE_BYTES], bytes: &[u8]) -> u64 {
+fn newest_durable(nonce: &[u8; NONCE_BYTES], bytes: &[u8]) -> u64 {
     let mut newest = 0;
     let mut rest = bytes;
     while let Some(place) = rest.iter().position(|byte| *byte == nonce[0]) {
         rest = &rest[place..];
         // The record itself may be incomplete.
         if rest.starts_with(nonce)
-            && let Some(claim) = rest.get(NONCE_BYTES + 8..).and_then(checked_number)
+            && let Some(recorded) = rest.get(NONCE_BYTES + 8..).and_then(checked_number)
         {
-            newest = newest.max(claim);
+            newest = newest.max(recorded);
         }
         rest = &rest[1..];
     }
@@ -198,9 +198,9 @@ fn newest_claim(nonce: &[u8; NONCE_BYTES], bytes: &[u8]) -> u64 {
 
 /// Reads a number that is followed by its inverse.
 fn checked_number(bytes: &[u8]) -> Option<u64> {
-    let claim = number(bytes)?;
+    let recorded = number(bytes)?;
     let inverse = number(bytes.get(8..)?)?;
-    (claim == !inverse).then_some(claim)
+    (recorded == !inverse).then_some(recorded)
 }
 
 fn number(bytes: &[u8]) -> Option<u64> {

@@ -6,7 +6,7 @@
 //! lasted a minute. If the session might expire before the client's next attempt, the CONNACK waits
 //! a few seconds for another answer instead.
 //!
-//! The *claim* is the step in which this connection takes the session over.
+//! A connection *acquires* the session when it takes it over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,19 +36,19 @@ const DENIAL_PAUSE: Duration = Duration::from_millis(500);
 const RECHECK_AFTER: Duration = Duration::from_millis(DOUBT_MS - 10_000);
 
 impl<S: Stream> PendingConnection<'_, S> {
-    /// Asks before the session is claimed, while a refusal closes no other connection.
-    pub(super) async fn ask_before_claim(&mut self, connect: &mut CheckedConnect) -> Result<(), Refusal> {
+    /// Asks before the session is acquired, while a refusal closes no other connection.
+    pub(super) async fn ask_before_acquiring(&mut self, connect: &mut CheckedConnect) -> Result<(), Refusal> {
         let session = self.node.cluster.ops().session(&connect.client, 0).await;
-        // The question after the claim covers what is not known here.
+        // The second question covers what is not known here.
         let Ok(Some(session)) = session else {
             return Ok(());
         };
         if self.binds_users() && !may_resume(&session.facts.user, &connect.access) {
-            // The claim will be refused.
+            // The shard will refuse the CONNECT.
             return Ok(());
         }
         let mut stored = session.subscriptions;
-        // The filters of streams are known only after the claim.
+        // The filters of streams are known only once the session is acquired.
         stored.retain(|subscription| StreamFilter::parse(&subscription.filter).is_none());
         let decided = self
             .ask_about_stored(connect, &stored, &[], Priority::New)
@@ -63,7 +63,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     /// Asks about the subscriptions that are still not granted, which includes those of streams.
-    pub(super) async fn ask_after_claim(
+    pub(super) async fn ask_after_acquiring(
         &mut self,
         connect: &mut CheckedConnect,
         connected: &Connected,
@@ -76,7 +76,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Priority::Begun,
             )
             .await?;
-        // The claim has stopped the expiry.
+        // Acquiring the session has stopped the expiry.
         if outlasts_next_pause(connect.handshake.session_expiry_interval, None) {
             self.doubt_denials(connect, &decided)?;
         } else {

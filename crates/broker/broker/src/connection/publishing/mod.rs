@@ -4,7 +4,7 @@
 //! such as a retained message that is still being stored. So a client's messages stay in order.
 //!
 //! A *destination* is a shard (a Raft group) or another node. A *run* is a sequence of pending
-//! messages that are published together, possibly under a *claim* on their retained topics. A
+//! messages that are published together, possibly under a *lock* on their retained topics. A
 //! shard's *outbox* sends wills and released QoS 2 messages. A *round* is a periodic batch of
 //! proposals.
 
@@ -68,7 +68,7 @@ struct Work {
     /// Publishes that wait for earlier messages, in order.
     pending: VecDeque<PendingPublish>,
     wait: Option<Box<Wait>>,
-    /// The claimed runs that are under way. Pending messages join them, or wait for their end.
+    /// The locked runs that are under way. Pending messages join them, or wait for their end.
     pipeline: Option<Box<Pipeline>>,
     /// A signal that is dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
@@ -82,7 +82,7 @@ struct Work {
     releases_under_way: u32,
     /// Whether a destination of the last batches is behind.
     congested: bool,
-    /// Whether the last claim was refused, so that the next retained messages go to their leader.
+    /// Whether the last lock was refused, so that the next retained messages go to their leader.
     is_contested: bool,
     is_ending: bool,
 }

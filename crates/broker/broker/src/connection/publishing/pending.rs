@@ -88,7 +88,7 @@ pub(super) struct RouteLookup {
 }
 
 impl PendingPublish {
-    /// The node that stores and routes this retained message without a claim, unless it is this
+    /// The node that stores and routes this retained message without a lock, unless it is this
     /// one.
     pub(super) fn leader(&self, shards: &Shards) -> Option<NodeId> {
         shards.leader_elsewhere(self.message.publication.topic().as_str())
@@ -278,7 +278,7 @@ impl Publishing {
         {
             return false;
         }
-        if is_retained && self.begin_claim(client) {
+        if is_retained && self.request_lock(client) {
             return true;
         }
         let released = self.released.swap(0, Ordering::AcqRel);

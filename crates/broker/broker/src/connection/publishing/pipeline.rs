@@ -1,26 +1,26 @@
 //! Keeps several runs of a client's retained and plain messages under way at once.
 //!
 //! A single retained message is fastest through the leader of its topic. Further ones have to
-//! queue behind it, or could overtake it through another leader. So the connection claims their
-//! topics instead, and publishes them as a `claimed_run`. After a refused claim, the first ones go
-//! through their leader after all, and the rest is claimed again.
+//! queue behind it, or could overtake it through another leader. So the connection locks their
+//! topics instead, and publishes them as a `locked_run`. After a refused lock, the first ones go
+//! through their leader after all, and the rest is locked again.
 //!
-//! A *run* is a sequence of pending messages that are published together. A *claim* is the
-//! leaders' permission to route retained topics from this node. Only one claim is requested at a
+//! A *run* is a sequence of pending messages that are published together. A *lock* is the
+//! leaders' permission to route retained topics from this node. Only one lock is requested at a
 //! time, and runs are acknowledged in their order.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
 
-use cluster::{DELIVERIES_MAX, Shards, TopicClaim};
+use cluster::{DELIVERIES_MAX, Shards, TopicLock};
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use super::pending::Summary;
 use super::{PendingPublish, Publishing};
 use crate::connection::{Client, End};
-use crate::routing::claimed_run::{self, EarlierRuns, RunMessage};
 use crate::routing::distribute::RoutingResult;
+use crate::routing::locked_run::{self, EarlierRuns, RunMessage};
 
 /// No further run begins while this many runs, or this many bytes, are under way.
 const RUNS_MAX: usize = 8;
@@ -30,20 +30,20 @@ const GATHERED_MAX: usize = 256;
 const GATHERED_BYTES_MAX: usize = 32 << 10;
 
 pub(super) struct Pipeline {
-    /// A random number that stands for this connection in its claims.
+    /// A random number that stands for this connection in its locks.
     owner: u64,
-    /// The number of claims that were requested so far.
-    claims: u64,
+    /// The number of locks that were requested so far.
+    locks: u64,
     next: Option<NextRun>,
     runs: VecDeque<RunUnderWay>,
     earlier: EarlierRuns,
 }
 
-/// The first pending messages, while their topics are being claimed.
+/// The first pending messages, while their topics are being locked.
 struct NextRun {
     length: usize,
     deliveries: usize,
-    claim: oneshot::Receiver<TopicClaim>,
+    lock: oneshot::Receiver<TopicLock>,
 }
 
 struct RunUnderWay {
@@ -58,7 +58,7 @@ fn total_bytes<'a>(messages: impl Iterator<Item = &'a PendingPublish>) -> usize 
 }
 
 /// Whether retained messages had to queue, or have several leaders.
-fn needs_claim<'a>(shards: &Shards, mut retained: impl Iterator<Item = &'a PendingPublish>) -> bool {
+fn needs_lock<'a>(shards: &Shards, mut retained: impl Iterator<Item = &'a PendingPublish>) -> bool {
     let Some(first) = retained.next() else {
         return false;
     };
@@ -69,7 +69,7 @@ impl Pipeline {
     fn new() -> Box<Self> {
         Box::new(Self {
             owner: rand::random(),
-            claims: 0,
+            locks: 0,
             next: None,
             runs: VecDeque::new(),
             earlier: EarlierRuns::default(),
@@ -104,10 +104,10 @@ impl Publishing {
             && total_bytes(pending.iter()) < GATHERED_BYTES_MAX
     }
 
-    /// Begins to claim the topics of the first pending messages. Returns false if one leader can
-    /// take the retained ones at once, if the last claim was refused, or if QoS 2 messages are
+    /// Begins to lock the topics of the first pending messages. Returns false if one leader can
+    /// take the retained ones at once, if the last lock was refused, or if QoS 2 messages are
     /// under way.
-    pub(super) fn begin_claim(&mut self, client: &Client) -> bool {
+    pub(super) fn request_lock(&mut self, client: &Client) -> bool {
         if self.work.is_contested || self.has_released() || self.order.has_unreleased() {
             return false;
         }
@@ -119,19 +119,19 @@ impl Publishing {
             .take_while(|one| !one.awaits_pubrel)
             .count();
         let retained = self.work.pending.range(..length).filter(|one| one.message.retain);
-        if !needs_claim(shards, retained) {
+        if !needs_lock(shards, retained) {
             return false;
         }
         let (length, deliveries) = self.fill_entry(shards, length);
         let retained = self.work.pending.range(..length).filter(|one| one.message.retain);
         let topics = retained.map(|one| one.message.publication.topic().as_str());
         let pipeline = self.work.pipeline.get_or_insert_with(Pipeline::new);
-        pipeline.claims += 1;
-        let claim = shards.claim_topics(pipeline.owner, pipeline.claims, topics);
+        pipeline.locks += 1;
+        let lock = shards.lock_topics(pipeline.owner, pipeline.locks, topics);
         pipeline.next = Some(NextRun {
             length,
             deliveries,
-            claim,
+            lock,
         });
         true
     }
@@ -145,10 +145,10 @@ impl Publishing {
                     self.published(client, message, result)?;
                 }
             } else if let Some(next) = &mut pipeline.next
-                && let Poll::Ready(claim) = next.claim.poll_unpin(cx)
+                && let Poll::Ready(lock) = next.lock.poll_unpin(cx)
             {
-                self.end_claim(client, claim.ok());
-            } else if !(pipeline.has_room() && self.begin_claim(client)) {
+                self.take_lock_answer(client, lock.ok());
+            } else if !(pipeline.has_room() && self.request_lock(client)) {
                 break;
             }
             any = true;
@@ -159,8 +159,8 @@ impl Publishing {
         Ok(any)
     }
 
-    /// Publishes the next run, if its claim is granted.
-    fn end_claim(&mut self, client: &Client, claim: Option<TopicClaim>) {
+    /// Publishes the next run, if its lock is granted.
+    fn take_lock_answer(&mut self, client: &Client, lock: Option<TopicLock>) {
         let Some(next) = self
             .work
             .pipeline
@@ -169,7 +169,7 @@ impl Publishing {
         else {
             return;
         };
-        let Some(claim) = claim else {
+        let Some(lock) = lock else {
             self.work.is_contested = true;
             return;
         };
@@ -185,9 +185,9 @@ impl Publishing {
         let Some(pipeline) = &mut self.work.pipeline else {
             return;
         };
-        let results = claimed_run::publish(
+        let results = locked_run::publish(
             &client.node.dispatcher,
-            claim,
+            lock,
             run,
             self.patience.role(),
             &mut pipeline.earlier,

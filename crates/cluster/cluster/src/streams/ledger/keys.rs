@@ -156,7 +156,7 @@ impl KeyedMessages {
     }
 
     /// Gives waiting messages to the member that an earlier leader has lent them to.
-    pub(super) fn claim(&mut self, member: &mut Member, offsets: &Offsets) {
+    pub(super) fn inherit(&mut self, member: &mut Member, offsets: &Offsets) {
         for (offset, key) in offsets.ranges().flat_map(|range| self.keys.range(range)) {
             self.waiting.remove(&(*key, *offset));
             self.assigned.add(member, *key);

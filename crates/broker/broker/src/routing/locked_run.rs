@@ -2,18 +2,18 @@
 //!
 //! Normally the leader of a topic's shard routes its retained messages. Suppose a gateway sends
 //! `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. To stay in order, each message
-//! would have to wait until the one before it has arrived. With a claim, the exclusive right to
+//! would have to wait until the one before it has arrived. With a lock, the exclusive right to
 //! store and route these retained topics, this node stores both states at once, and then sends all
 //! four in order. The next run is stored meanwhile.
 //!
-//! A retained message is routed only after it is stored. Runs are routed in order, and a claim is
+//! A retained message is routed only after it is stored. Runs are routed in order, and a lock is
 //! held until the destinations of its run and of all earlier runs have answered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::proto::{Publication, ShardCommand};
-use cluster::{RoundRole, ShardId, TopicClaim, fault};
+use cluster::{RoundRole, ShardId, TopicLock, fault};
 use futures_util::future::OptionFuture;
 use mqtt_codec::QoS;
 use tokio::sync::oneshot;
@@ -42,7 +42,7 @@ pub(crate) struct EarlierRuns {
 /// Messages with their indexes in the run.
 type Placed = Vec<(usize, PublishedMessage)>;
 
-struct ClaimedRun {
+struct LockedRun {
     dispatcher: Arc<Dispatcher>,
     role: RoundRole,
     earlier: EarlierRuns,
@@ -59,7 +59,7 @@ fn has_qos_0(published: &PublishedMessage) -> bool {
 /// routed even if their publisher is gone.
 pub(crate) fn publish(
     dispatcher: &Arc<Dispatcher>,
-    claim: TopicClaim,
+    lock: TopicLock,
     mut messages: Vec<RunMessage>,
     role: RoundRole,
     earlier: &mut EarlierRuns,
@@ -72,7 +72,7 @@ pub(crate) fn publish(
         arrived: Some(arrived),
         ends_with_qos_0: messages.last().is_some_and(|last| has_qos_0(&last.published)),
     };
-    let mut run = ClaimedRun {
+    let mut run = LockedRun {
         dispatcher: Arc::clone(dispatcher),
         role: if role == RoundRole::Skips {
             role
@@ -93,7 +93,7 @@ pub(crate) fn publish(
             run.await_last_part().await;
         }
         OptionFuture::from(run.earlier.arrived).await;
-        drop((claim, travelling));
+        drop((lock, travelling));
         drop(answer.send(run.results));
     });
     answered
@@ -136,7 +136,7 @@ fn store(
     }
 }
 
-impl ClaimedRun {
+impl LockedRun {
     /// Records the failures of retained messages that are not stored, and returns the others.
     fn without_failed(&mut self, messages: Vec<RunMessage>, failed: &BTreeMap<ShardId, Reply>) -> Placed {
         let shards = self.dispatcher.cluster.shards();

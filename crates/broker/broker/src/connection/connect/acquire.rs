@@ -1,4 +1,4 @@
-//! Claiming a client id: the connection that has it is closed, and the session's shard makes the
+//! Acquiring a client id: the connection that has it is closed, and the session's shard makes the
 //! new one its owner.
 //!
 //! A device that was connected to node A reconnects to node B. B asks A to close the old connection
@@ -34,7 +34,7 @@ use crate::net::{Origin, Stream, certificates};
 use crate::node::Node;
 use crate::observe::trace::event;
 use crate::routing::mailbox::{Mailbox, Successor};
-use crate::routing::registry::{Claim, Connected as Registered, ConnectionInfo};
+use crate::routing::registry::{Connected as Registered, ConnectionInfo, Contender};
 
 use super::renewed_token::{self, may_resume};
 use super::waiting::not_admitted;
@@ -62,7 +62,7 @@ const OVERTAKEN: &str = "another connection with the same client id was opened m
     clippy::large_enum_variant,
     reason = "it is only returned, and nearly always the large one"
 )]
-enum Claimed {
+enum Acquisition {
     Taken(Connected),
     /// The CONNECT was not applied, because the named connection has to close first.
     OwnedBy(proto::Owner),
@@ -70,14 +70,14 @@ enum Claimed {
 
 impl<S: Stream> PendingConnection<'_, S> {
     /// Takes the client id and its session over from the connection that has them.
-    pub(super) async fn claim(
+    pub(super) async fn acquire(
         &mut self,
         mut connect: Box<CheckedConnect>,
     ) -> Result<Box<Connection<S>>, Refusal> {
         let node = self.node;
         let asks_service = node.config.auth.http.subscribe_url.is_some() && !connect.handshake.clean_start;
         if asks_service {
-            Box::pin(self.ask_before_claim(&mut connect)).await?;
+            Box::pin(self.ask_before_acquiring(&mut connect)).await?;
         }
         let tenant = connect.access.tenant_key();
         let ticket = node.cluster.sessions().connect_ticket(&connect.client, tenant);
@@ -87,15 +87,17 @@ impl<S: Stream> PendingConnection<'_, S> {
         self.check_not_abandoned(&connect).await?;
         self.check_user(&connect)?;
         self.check_not_overtaken(&connect)?;
-        let claim = node.registry.claim(connect.client.clone());
-        let connected = self.take_session(&connect, &ticket, &claim).await?;
+        let contender = node.registry.contend(connect.client.clone());
+        let connected = self.take_session(&connect, &ticket, &contender).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
         let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) =
-            self.register(claim, &mut connect, Epoch(connected.epoch), persistent)?;
+            self.register(contender, &mut connect, Epoch(connected.epoch), persistent)?;
         attachment.has_will = connect.will.is_some();
         attachment.has_will_grace = connect.will.as_ref().is_some_and(|will| will.has_grace);
-        if asks_service && let Err(refusal) = Box::pin(self.ask_after_claim(&mut connect, &connected)).await {
+        if asks_service
+            && let Err(refusal) = Box::pin(self.ask_after_acquiring(&mut connect, &connected)).await
+        {
             // A will with a grace has replaced the earlier one, so it has to stay.
             if connect.will.as_ref().is_none_or(|will| will.stored.grace_s == 0) {
                 attachment.suppress_will();
@@ -159,7 +161,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         Ok(())
     }
 
-    /// Refuses an abandoned CONNECT if another connection has its client id, or is claiming it.
+    /// Refuses an abandoned CONNECT if another connection has its client id, or contends for it.
     async fn check_not_abandoned(&mut self, connect: &CheckedConnect) -> Result<(), Refusal> {
         let is_in_use = |this: &Self| {
             this.node.registry.contenders(&connect.client) > 0 || this.known_owner(connect).is_some()
@@ -217,7 +219,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// Adds the connection to the registry. Dropping the attachment removes it and frees its slots.
     fn register(
         &self,
-        claim: Claim<'_>,
+        contender: Contender<'_>,
         connect: &mut CheckedConnect,
         epoch: Epoch,
         persistent: bool,
@@ -268,7 +270,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             ended: has_ended,
             facts: Arc::clone(&facts),
         };
-        let is_newest = node.registry.enter(claim, registered);
+        let is_newest = node.registry.enter(contender, registered);
         let handle = SessionHandle {
             node: Arc::clone(node),
             mailbox,
@@ -371,7 +373,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         &mut self,
         connect: &CheckedConnect,
         ticket: &ConnectTicket,
-        claim: &Claim<'_>,
+        contender: &Contender<'_>,
     ) -> Result<Connected, Refusal> {
         let begun = Instant::now();
         let mut takes_over = self.close_previous(connect).await;
@@ -389,7 +391,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
             let priority = if tried > 0 { Priority::Begun } else { Priority::New };
             let turn = self.await_turn(ticket, priority, handshake.version).await?;
-            if begun.elapsed() > OVERTAKEN_AFTER && claim.is_overtaken() {
+            if begun.elapsed() > OVERTAKEN_AFTER && contender.is_overtaken() {
                 return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
             }
             if reserved.is_none() {
@@ -413,9 +415,9 @@ impl<S: Stream> PendingConnection<'_, S> {
             if self.node.registry.contenders(&connect.client) > 1 {
                 self.check_still_open()?;
             }
-            let claimed = self.request(connect, turn, closed_epoch, refused);
-            match claimed.await? {
-                Claimed::Taken(connected) => {
+            let acquisition = self.request(connect, turn, closed_epoch, refused);
+            match acquisition.await? {
+                Acquisition::Taken(connected) => {
                     let unkicked = connected
                         .previous
                         .filter(|previous| previous.epoch > kicked_epoch);
@@ -424,12 +426,14 @@ impl<S: Stream> PendingConnection<'_, S> {
                     }
                     return Ok(connected);
                 }
-                Claimed::OwnedBy(_) if has_waited || self.was_overtaken_on_its_way(connect, begun) => {
+                Acquisition::OwnedBy(_) if has_waited || self.was_overtaken_on_its_way(connect, begun) => {
                     return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
                 }
                 // The owner may be leaving. A node that has no replica learns of it only now.
-                Claimed::OwnedBy(_) if tried == 0 && self.has_ended() => Box::pin(sleep(LEAVING_WAIT)).await,
-                Claimed::OwnedBy(later) => owner = Some(later),
+                Acquisition::OwnedBy(_) if tried == 0 && self.has_ended() => {
+                    Box::pin(sleep(LEAVING_WAIT)).await
+                }
+                Acquisition::OwnedBy(later) => owner = Some(later),
             }
         }
         Err(unopened(handshake.version))
@@ -513,7 +517,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         turn: ConnectTurn<'_>,
         closed_epoch: Option<u64>,
         refused: Option<Rejected>,
-    ) -> Result<Claimed, Refusal> {
+    ) -> Result<Acquisition, Refusal> {
         let client = &connect.client;
         let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let cluster = &self.node.cluster;
@@ -544,8 +548,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
         let version = connect.handshake.version;
         match answer.map(|answer| answer.response) {
-            Ok(Some(Response::Connected(connected))) => Ok(Claimed::Taken(connected)),
-            Ok(Some(Response::Owned(owner))) => Ok(Claimed::OwnedBy(owner)),
+            Ok(Some(Response::Connected(connected))) => Ok(Acquisition::Taken(connected)),
+            Ok(Some(Response::Owned(owner))) => Ok(Acquisition::OwnedBy(owner)),
             Ok(Some(Response::Rejected(rejected))) if rejected.reason() == Reason::OtherUser => {
                 Err(of_other_user(version))
             }

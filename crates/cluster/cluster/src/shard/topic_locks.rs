@@ -1,55 +1,55 @@
-//! Claims on retained topics, as a publisher's node makes them.
+//! Locks on retained topics, as a publisher's node takes them.
 //!
 //! A topic's retained messages must be routed in the order in which they are stored, so normally
-//! the leader of the topic's shard does both. A *claim* lends that right to the publisher's node.
-//! The node asks each leader concerned, and renews the claim until it is dropped. If one leader
-//! refuses, the claim is released at all of them. `topic_turns` is the leader's side.
+//! the leader of the topic's shard does both. A *lock* lends that right to the publisher's node.
+//! The node asks each leader concerned, and renews the lock until it is dropped. If one leader
+//! refuses, the lock is released at all of them. `topic_turns` is the leader's side.
 //!
-//! Without a claim, messages with several leaders stay in order only by going to one leader after
-//! the other, with a commit each. So a refused claim is tried again for about as long as that
+//! Without a lock, messages with several leaders stay in order only by going to one leader after
+//! the other, with a commit each. So a refused lock is tried again for about as long as that
 //! takes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{ClaimTopics, Empty, NodeId, call_response, failed::Reason};
+use cluster_proto::{Empty, LockTopics, NodeId, call_response, failed::Reason};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Shards, TopicTurn};
-use crate::base::times::CLAIM_RENEWAL;
+use crate::base::times::TOPIC_LOCK_RENEWAL;
 use crate::base::{Ask, fault};
 use crate::local::failed;
 
-/// The time for which a refused claim is tried again, for each change of leader among its topics.
+/// The time for which a refused lock is tried again, for each change of leader among its topics.
 const PATIENCE_PER_CHANGE: Duration = Duration::from_millis(5);
 /// The limit of that time. Messages of others wait meanwhile at the leaders that have agreed.
 const PATIENCE_MAX: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_millis(3);
 
 /// The right to store and route the retained messages of some topics. It ends when this is dropped.
-pub struct TopicClaim {
+pub struct TopicLock {
     _held: oneshot::Sender<()>,
 }
 
 /// The request for each leader. `None` stands for this node.
-type Requests = BTreeMap<Option<NodeId>, ClaimTopics>;
+type Requests = BTreeMap<Option<NodeId>, LockTopics>;
 
 impl Shards {
-    /// Queues retained messages that this node routes as the leader behind the existing claims.
+    /// Queues retained messages that this node routes as the leader behind the existing locks.
     pub fn topic_turn<'a>(&self, topics: impl Iterator<Item = &'a str>) -> TopicTurn {
         self.topic_turns.enter(topics)
     }
 
-    /// Asks the leaders of these topics for a claim. The receiver fails unless all grant it.
-    pub fn claim_topics<'a>(
+    /// Asks the leaders of these topics for a lock. The receiver fails unless all grant it.
+    pub fn lock_topics<'a>(
         self: &Arc<Self>,
         owner: u64,
         number: u64,
         topics: impl Iterator<Item = &'a str>,
-    ) -> oneshot::Receiver<TopicClaim> {
+    ) -> oneshot::Receiver<TopicLock> {
         let mut requests = Requests::new();
         let mut patience = Duration::ZERO;
         let mut previous = None;
@@ -61,7 +61,7 @@ impl Shards {
             {
                 patience = PATIENCE_MAX.min(patience + PATIENCE_PER_CHANGE);
             }
-            let empty = ClaimTopics {
+            let empty = LockTopics {
                 owner,
                 number,
                 topics: Vec::new(),
@@ -70,23 +70,23 @@ impl Shards {
             request.topics.push(topic.to_owned());
         }
         let (grant, granted) = oneshot::channel();
-        tokio::spawn(Arc::clone(self).keep_claim(requests, patience, grant));
+        tokio::spawn(Arc::clone(self).hold_lock(requests, patience, grant));
         granted
     }
 
-    /// Acquires and renews a claim. Releases it at the end.
-    async fn keep_claim(
+    /// Acquires and renews a lock. Releases it at the end.
+    async fn hold_lock(
         self: Arc<Self>,
         requests: Requests,
         patience: Duration,
-        grant: oneshot::Sender<TopicClaim>,
+        grant: oneshot::Sender<TopicLock>,
     ) {
-        if self.send_claims(&requests).await || self.claim_one_by_one(&requests, patience).await {
+        if self.request_from_all(&requests).await || self.lock_one_by_one(&requests, patience).await {
             let (held, mut dropped) = oneshot::channel();
-            // If the publisher is gone, this drops the claim at once.
-            drop(grant.send(TopicClaim { _held: held }));
-            while timeout(CLAIM_RENEWAL, &mut dropped).await.is_err() {
-                self.send_claims(&requests).await;
+            // If the publisher is gone, this drops the lock at once.
+            drop(grant.send(TopicLock { _held: held }));
+            while timeout(TOPIC_LOCK_RENEWAL, &mut dropped).await.is_err() {
+                self.request_from_all(&requests).await;
             }
         } else {
             drop(grant);
@@ -94,9 +94,9 @@ impl Shards {
         self.release(&requests).await;
     }
 
-    /// Repeats a refused claim until each leader has agreed, or the time is over. All nodes go
-    /// through the leaders in the same order, so that no two claims wait for each other.
-    async fn claim_one_by_one(&self, requests: &Requests, patience: Duration) -> bool {
+    /// Repeats a refused lock until each leader has agreed, or the time is over. All nodes go
+    /// through the leaders in the same order, so that no two locks wait for each other.
+    async fn lock_one_by_one(&self, requests: &Requests, patience: Duration) -> bool {
         if patience.is_zero() {
             return false;
         }
@@ -105,7 +105,7 @@ impl Shards {
         let mut ordered: Vec<_> = requests.iter().collect();
         ordered.sort_by_key(|(leader, _)| leader.unwrap_or(self.local.id));
         for (leader, request) in ordered {
-            while !self.send_claim(*leader, request.clone()).await {
+            while !self.request_from(*leader, request.clone()).await {
                 if Instant::now() >= deadline {
                     return false;
                 }
@@ -115,37 +115,37 @@ impl Shards {
         true
     }
 
-    /// Sends each leader a request without topics, which ends the claim.
+    /// Sends each leader a request without topics, which ends the lock.
     async fn release(&self, requests: &Requests) {
         let releases = requests.iter().map(|(leader, request)| {
             let topics = Vec::new();
-            self.send_claim(*leader, ClaimTopics { topics, ..*request })
+            self.request_from(*leader, LockTopics { topics, ..*request })
         });
         join_all(releases).await;
     }
 
     /// Returns true if all leaders agree.
-    async fn send_claims(&self, requests: &Requests) -> bool {
+    async fn request_from_all(&self, requests: &Requests) -> bool {
         let answers = requests
             .iter()
-            .map(|(leader, request)| self.send_claim(*leader, request.clone()));
+            .map(|(leader, request)| self.request_from(*leader, request.clone()));
         !join_all(answers).await.contains(&false)
     }
 
-    async fn send_claim(&self, leader: Option<NodeId>, request: ClaimTopics) -> bool {
+    async fn request_from(&self, leader: Option<NodeId>, request: LockTopics) -> bool {
         match (leader, &self.local.links.peers) {
             (Some(leader), Some(peers)) => peers.ask_in_turn(leader, request).await.is_ok(),
-            _ => self.grants_claim(&request),
+            _ => self.grants_lock(&request),
         }
     }
 
-    fn grants_claim(&self, claim: &ClaimTopics) -> bool {
-        fault!(self.local.config.faults, grants_all_claims => return true);
-        claim.topics.iter().all(|topic| self.leads_topic(topic)) && self.topic_turns.claim(claim)
+    fn grants_lock(&self, request: &LockTopics) -> bool {
+        fault!(self.local.config.faults, grants_all_topic_locks => return true);
+        request.topics.iter().all(|topic| self.leads_topic(topic)) && self.topic_turns.try_lock(request)
     }
 
-    pub(crate) fn answer_claim(&self, claim: &ClaimTopics) -> call_response::Body {
-        if self.grants_claim(claim) {
+    pub(crate) fn answer_lock(&self, request: &LockTopics) -> call_response::Body {
+        if self.grants_lock(request) {
             call_response::Body::Done(Empty {})
         } else {
             failed(Reason::Busy, None)
