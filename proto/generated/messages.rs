@@ -213,7 +213,8 @@ pub struct Fence {
     /// The stream's `runner_epoch`.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// The integration keeps a message that no queue takes. Shards learn it from `Append.is_returnable`.
+    /// The integration keeps a message that no queue takes. Shards learn it from
+    /// `Append.is_returnable`.
     #[prost(bool, tag = "3")]
     pub keeps_refused: bool,
 }
@@ -1804,7 +1805,8 @@ pub struct CertificateNames {
     #[prost(string, optional, tag = "5")]
     pub fingerprint: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// Claims a client id for a connection. Every connection does so, also without a persistent session.
+/// Acquires a client id for a connection. Every connection does so, also without a persistent
+/// session.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Connect {
     #[prost(string, tag = "1")]
@@ -2278,7 +2280,7 @@ pub struct RestoreSession {
     #[prost(message, optional, boxed, tag = "14")]
     pub will: ::core::option::Option<::prost::alloc::boxed::Box<Will>>,
 }
-/// Starts the expiry and the wills of some held sessions. Repeat it until none is left.
+/// Starts the expiry and the wills of some dormant sessions. Repeat it until none is left.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WakeDormant {
     /// As in `Continuity`.
@@ -3933,9 +3935,9 @@ pub struct Borrow {
     /// Increases when the member may take other messages. Its earlier `declined` are then void.
     #[prost(uint64, tag = "13")]
     pub rules_version: u64,
-    /// Messages that the member finishes within a few milliseconds. It may get them in one run.
+    /// Messages that the member finishes within a few milliseconds. It may get them at once.
     #[prost(uint32, tag = "14")]
-    pub run: u32,
+    pub quantum: u32,
     /// The member's node.
     #[prost(uint64, tag = "15")]
     pub node: u64,
@@ -4523,13 +4525,13 @@ pub struct ReadBody {
 /// retained messages. The answer is `done`, or BUSY if others use one of them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockTopics {
-    /// A random number for the publisher. Its claims may overlap.
+    /// A random number for the publisher. Its locks may overlap.
     #[prost(fixed64, tag = "1")]
     pub owner: u64,
-    /// A request with a known number renews that claim.
+    /// A request with a known number renews that lock.
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// Empty: the claim has ended.
+    /// Empty: the lock is released.
     #[prost(string, repeated, tag = "3")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

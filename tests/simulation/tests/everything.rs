@@ -243,14 +243,14 @@ fn a_window_that_overruns_a_small_device_is_caught() {
 }
 
 #[test]
-fn runs_of_a_gateway_that_overtake_each_other_are_caught() {
+fn batches_of_a_gateway_that_overtake_each_other_are_caught() {
     let gateway = |seed| {
         let mut options = plain(seed);
         options.features.gateway = true;
         options
     };
     catches("has overtaken", gateway, &[Trouble], |options| {
-        options.faults.overtakes_runs = true
+        options.faults.overtakes_batches = true
     });
 }
 

@@ -21,7 +21,7 @@ use tracing::{info, warn};
 use crate::definition::Definition;
 use crate::lane::wait_for;
 use crate::metrics::Counters;
-use crate::run::{History, Run};
+use crate::run::{History, IntegrationRun};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -168,7 +168,7 @@ struct LocalCandidate {
     /// The last epoch that this node got for a source, and the request that is under way.
     epoch: Option<u64>,
     epoch_request: Option<JoinHandle<Option<u64>>>,
-    running: Option<(Arc<Run>, JoinHandle<()>)>,
+    running: Option<(Arc<IntegrationRun>, JoinHandle<()>)>,
     /// It is kept only for a run that follows at once, with the same target.
     history: Arc<History>,
 }
@@ -314,7 +314,7 @@ impl LocalCandidate {
                     target = definition.address,
                     "integration runs on this node"
                 );
-                let run = Arc::new(Run::new(
+                let run = Arc::new(IntegrationRun::new(
                     &self.operator,
                     definition,
                     stream,

@@ -27,7 +27,7 @@ use crate::failure::Kind;
 use crate::health::Source;
 use crate::message::{Message, Origin};
 use crate::pace::UNTRIED_DELAY;
-use crate::run::Run;
+use crate::run::IntegrationRun;
 use crate::scheduler::{BatchScheduler, Failures, RetryState};
 
 /// Time that a stopping lane gives its last commit.
@@ -49,7 +49,7 @@ pub(crate) async fn wait_for<T>(future: Option<impl Future<Output = T>>) -> T {
 }
 
 struct Lane<'a> {
-    run: &'a Run,
+    run: &'a IntegrationRun,
     /// The index of the partition in its stream.
     place: usize,
     /// The part of each message id that identifies the partition.
@@ -88,7 +88,7 @@ enum Event {
 }
 
 /// Runs the lane of a partition until the run stops.
-pub(crate) async fn run(run: &Run, place: usize) {
+pub(crate) async fn run(run: &IntegrationRun, place: usize) {
     let cluster = run.context.operator.cluster();
     let origin = Origin::new(&cluster.first_id(), run.stream.id, place);
     let failures = run.history.failures.lock().remove(&place).unwrap_or_default();

@@ -42,7 +42,7 @@ pub(crate) struct History {
 }
 
 /// The parts that the lanes share.
-pub(crate) struct Run {
+pub(crate) struct IntegrationRun {
     pub(crate) definition: Arc<Definition>,
     pub(crate) stream: Arc<Stream>,
     pub(crate) context: Context,
@@ -59,7 +59,7 @@ pub(crate) struct Run {
     target: Box<dyn Target>,
 }
 
-impl Run {
+impl IntegrationRun {
     pub(crate) fn new(
         operator: &Operator,
         definition: &Arc<Definition>,

@@ -2,7 +2,7 @@
 //! as one batch. The batch is answered when the node has it, or is down.
 //!
 //! A batch travels on a lane, one of the ordered channels to a node. Consecutive messages that
-//! differ only in their payloads, such as a sensor's readings, form a run and share one
+//! differ only in their payloads, such as a sensor's readings, form a bundle and share one
 //! `ForwardMessage`.
 
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::router::Route;
 
-/// The maximum number of messages in a run.
-const RUN_MESSAGES_MAX: usize = 64;
-/// The maximum size of a run's payloads together.
-const RUN_BYTES_MAX: usize = 32 << 10;
+/// The maximum number of messages in a bundle.
+const BUNDLE_MESSAGES_MAX: usize = 64;
+/// The maximum size of a bundle's payloads together.
+const BUNDLE_BYTES_MAX: usize = 32 << 10;
 
 /// Messages of one publisher for one node, in order.
 #[derive(Debug)]
@@ -33,8 +33,8 @@ pub(crate) struct NodeBatch<T> {
     /// The lane to the node is congested: QoS 0 messages are dropped.
     pub(crate) congested: bool,
     pub(crate) messages: Vec<ForwardMessage>,
-    /// The payload bytes of the last run.
-    run_bytes: usize,
+    /// The payload bytes of the last bundle.
+    bundle_bytes: usize,
     /// Route of the last message. The same route means the same topic.
     route: Option<Arc<Route>>,
     /// The caller's identifiers, such as packet ids, of the messages that await the node's answer.
@@ -65,7 +65,7 @@ impl<T> NodeBatch<T> {
     pub(crate) fn append(&mut self, later: Self) {
         self.congested = later.congested;
         self.messages.extend(later.messages);
-        (self.run_bytes, self.route) = (later.run_bytes, later.route);
+        (self.bundle_bytes, self.route) = (later.bundle_bytes, later.route);
         self.tickets.extend(later.tickets);
         self.handovers.extend(later.handovers);
     }
@@ -77,7 +77,7 @@ impl<T: Send + 'static> NodeBatch<T> {
             node,
             congested,
             messages: Vec::new(),
-            run_bytes: 0,
+            bundle_bytes: 0,
             route: None,
             tickets: SmallVec::new(),
             handovers: Vec::new(),
@@ -97,15 +97,15 @@ impl<T: Send + 'static> NodeBatch<T> {
         let payload = message.publication.payload();
         if let Some(last) = self.messages.last_mut()
             && source.is_none()
-            && last.more_payloads.len() + 1 < RUN_MESSAGES_MAX
-            && self.run_bytes + payload.len() <= RUN_BYTES_MAX
+            && last.more_payloads.len() + 1 < BUNDLE_MESSAGES_MAX
+            && self.bundle_bytes + payload.len() <= BUNDLE_BYTES_MAX
             && self.route.as_ref().is_some_and(|last| Arc::ptr_eq(last, route))
             && is_alike(last, message, position)
         {
-            self.run_bytes += payload.len();
+            self.bundle_bytes += payload.len();
             return last.more_payloads.push(payload);
         }
-        self.run_bytes = payload.len();
+        self.bundle_bytes = payload.len();
         self.route = Some(Arc::clone(route));
         self.messages
             .push(outgoing(position.stamp(to_stored(message, publisher)), source));

@@ -203,9 +203,9 @@ mod tests {
             let granted = |publisher: &str, topic: &str, qos| {
                 let stored = message(publisher, topic, "x", qos).publication.unwrap();
                 let route = Arc::new(node.dispatcher.router.route_here(topic));
-                let mut run = LocalBatch::default();
-                run.push(&node.dispatcher, publisher, route, from_stored(&stored).unwrap());
-                run.flush(&node.dispatcher, publisher);
+                let mut batch = LocalBatch::default();
+                batch.push(&node.dispatcher, publisher, route, from_stored(&stored).unwrap());
+                batch.flush(&node.dispatcher, publisher);
                 let mut events = Vec::new();
                 mailbox.take(&mut events, Waker::noop());
                 let of = |event| match event {
@@ -247,13 +247,13 @@ mod tests {
         };
         let filter = mqtt_topic::TopicFilter::parse("c".into()).unwrap();
         node.dispatcher.router.subscribe(&filter, higher);
-        let mut run = LocalBatch::default();
+        let mut batch = LocalBatch::default();
         for (topic, qos) in [("z", 0), ("a", 1), ("b", 1), ("c", 1), ("d", 1), ("e", 1)] {
             let stored = message("p", topic, "x", qos).publication.unwrap();
             let route = Arc::new(node.dispatcher.router.route_here(topic));
-            run.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
+            batch.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
         }
-        run.flush(&node.dispatcher, "p");
+        batch.flush(&node.dispatcher, "p");
         assert_eq!([mailbox.len(), other.len()], [5, 1]);
     }
 
@@ -261,13 +261,13 @@ mod tests {
     async fn the_first_batch_of_so_many_is_measured() {
         let (_files, node) = node().await;
         let mailbox = subscribe(&node, "all", "t", grant(QoS::AtMostOnce), false);
-        let mut run = LocalBatch::default();
+        let mut batch = LocalBatch::default();
         let mut measured = Vec::new();
         for place in 0..=LATENCY_SAMPLE_BATCHES {
             let stored = message("p", "t", "x", 0).publication.unwrap();
             let route = Arc::new(node.dispatcher.router.route_here("t"));
-            run.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
-            run.flush(&node.dispatcher, "p");
+            batch.push(&node.dispatcher, "p", route, from_stored(&stored).unwrap());
+            batch.flush(&node.dispatcher, "p");
             let mut events = Vec::new();
             mailbox.take(&mut events, Waker::noop());
             let [Event::Deliver { batch, .. }] = &events[..] else {

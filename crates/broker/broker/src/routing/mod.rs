@@ -12,7 +12,7 @@ pub(crate) mod forward;
 pub(crate) mod handover;
 pub(crate) mod incoming;
 pub(crate) mod local_batch;
-pub(crate) mod locked_run;
+pub(crate) mod locked_batch;
 pub(crate) mod lookup;
 pub(crate) mod mailbox;
 pub(crate) mod message;

@@ -2,7 +2,7 @@
 //! on the retained value even if several clients publish at the same time.
 //!
 //! The leader of a topic's shard stores and routes. Other nodes forward their retained messages to
-//! it, unless they have locked the topics: see `locked_run`.
+//! it, unless they have locked the topics: see `locked_batch`.
 //!
 //! For example, two clients publish `on` and `off` to one topic. If the shard stores `off` last,
 //! subscribers must get `off` last. So a batch is routed only when all its shards have answered,

@@ -213,8 +213,8 @@ flags! {
     repeats_bodies,
     /// Every lock on retained topics is granted.
     grants_all_topic_locks,
-    /// A run of a publisher's messages is routed without waiting for the one before it.
-    overtakes_runs,
+    /// A locked batch of a publisher's messages is routed without waiting for the one before it.
+    overtakes_batches,
     /// Sessions age while the whole cluster is off, whatever their interval.
     counts_downtime,
 }

@@ -35,7 +35,7 @@ use roster::Roster;
 /// Reading stops when the ledger tracks this many items: keyed or deferred messages, and ranges in
 /// `waiting`. This also bounds the gaps in the partition's finished offsets.
 const ENTRIES_MAX: usize = 100_000;
-/// `assign_in_turn` compares the speed (`request.run`) of this many members, the next in turn.
+/// `assign_in_turn` compares the speed (`request.quantum`) of this many members, the next in turn.
 const COMPARED_MEMBERS: usize = 16;
 
 /// Identifies a member. The order of the fields keeps the members of one client next to each other.
@@ -311,9 +311,10 @@ impl Ledger {
         }
     }
 
-    /// Gives each member with room an equal *run* of consecutive messages, which keeps the sets of
-    /// offsets small. If even the slowest can take more than an even share, the runs are longer and
-    /// reach fewer members, which saves requests. Returns true if any member got a message.
+    /// Gives each member with room an equal *quantum* of consecutive messages, which keeps the sets
+    /// of offsets small. If even the slowest can take more than an even share, the quanta are
+    /// larger and reach fewer members, which saves requests. Returns true if any member got a
+    /// message.
     fn assign_in_turn(&mut self) -> bool {
         let count = self.members.len();
         let first = match self.strategy {
@@ -324,9 +325,9 @@ impl Ledger {
         let share = self.waiting.len().div_ceil(members_with_room.max(1) as u64);
         let next = self.roster.with_room_from(first).take(COMPARED_MEMBERS);
         let slowest = next
-            .map(|index| self.members[self.roster.id(index)].request.run)
+            .map(|index| self.members[self.roster.id(index)].request.quantum)
             .min();
-        let run = share.max(slowest.unwrap_or(0).into());
+        let quantum = share.max(slowest.unwrap_or(0).into());
         let mut any = false;
         let mut from = first;
         for _ in 0..members_with_room {
@@ -338,7 +339,7 @@ impl Ledger {
             };
             from = index + 1;
             if let Some(member) = self.members.get_mut(self.roster.id(index))
-                && member.take_from(&mut self.waiting, run)
+                && member.take_from(&mut self.waiting, quantum)
             {
                 self.roster.update(member);
                 self.turn = from;

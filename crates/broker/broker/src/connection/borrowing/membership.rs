@@ -464,7 +464,7 @@ impl Membership {
             membership: self.id,
             number: self.request_count,
             credit,
-            run: (self.finish_rate.previous as u64 * cluster::ROUND.as_millis() as u64 / RATE_PERIOD_MS)
+            quantum: (self.finish_rate.previous as u64 * cluster::ROUND.as_millis() as u64 / RATE_PERIOD_MS)
                 as u32,
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,

@@ -3,10 +3,9 @@
 //! Most messages are routed at once. A message is *pending* if it could overtake an earlier one,
 //! such as a retained message that is still being stored. So a client's messages stay in order.
 //!
-//! A *destination* is a shard (a Raft group) or another node. A *run* is a sequence of pending
-//! messages that are published together, possibly under a *lock* on their retained topics. A
-//! shard's *outbox* sends wills and released QoS 2 messages. A *round* is a periodic batch of
-//! proposals.
+//! A *destination* is a shard (a Raft group) or another node. Pending retained messages are
+//! published in batches, possibly under a *lock* on their topics. A shard's *outbox* sends wills
+//! and released QoS 2 messages. A *round* is a periodic batch of proposals.
 
 mod answers;
 mod authorization;
@@ -68,7 +67,7 @@ struct Work {
     /// Publishes that wait for earlier messages, in order.
     pending: VecDeque<PendingPublish>,
     wait: Option<Box<Wait>>,
-    /// The locked runs that are under way. Pending messages join them, or wait for their end.
+    /// The locked batches that are under way. Pending messages join them, or wait for their end.
     pipeline: Option<Box<Pipeline>>,
     /// A signal that is dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
@@ -111,8 +110,8 @@ pub(super) struct PendingPublish {
     follows_qos_0: bool,
     /// Whether this message has QoS 2, and the session's shard keeps it until its PUBREL.
     awaits_pubrel: bool,
-    /// Whether this message arrived behind a run, or behind a pending message that takes another
-    /// path.
+    /// Whether this message arrived behind a retained batch, or behind a pending message that takes
+    /// another path.
     has_queued: bool,
 }
 
@@ -197,7 +196,7 @@ impl Publishing {
 
     /// Whether reading pauses because messages are pending, or their destinations are behind.
     pub(super) fn pauses_reads(&self) -> bool {
-        !self.work.pending.is_empty() && !self.gathers_run()
+        !self.work.pending.is_empty() && !self.gathers_batch()
             || self.work.congested && self.work.batches_under_way > 0
             || self.fills_entries()
     }

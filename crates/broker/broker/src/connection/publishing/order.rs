@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use mqtt_codec::{PacketId, QoS};
 use mqtt_topic::TopicName;
 
-use super::pending::{RetainedRun, Wait};
+use super::pending::{RetainedBatch, Wait};
 use super::{PendingPublish, Publishing};
 use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
@@ -178,7 +178,7 @@ impl Publishing {
                 metrics.overtaking(Overtaking::Qos0Unconfirmed);
             }
         };
-        self.work.wait = Some(Box::new(Wait::Run(RetainedRun::waiting_for(confirmed))));
+        self.work.wait = Some(Box::new(Wait::Retained(RetainedBatch::waiting_for(confirmed))));
         true
     }
 

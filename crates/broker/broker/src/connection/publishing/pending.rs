@@ -4,7 +4,7 @@
 //! routed, so the event is *pending* until that is done. Pending messages leave strictly in their
 //! order.
 //!
-//! A *run* is a sequence of messages that are published together. A persistent session's QoS 2
+//! Pending retained messages are published in batches. A persistent session's QoS 2
 //! message stays *unreleased* in its shard (its Raft group) until PUBREL *releases* it into the
 //! shard's *outbox*, which also sends wills. Messages *fill an entry* of the shard's log when they
 //! cause `DELIVERIES_MAX` deliveries.
@@ -40,12 +40,12 @@ pub(super) struct Summary {
 
 /// The step that all pending messages wait for.
 pub(super) enum Wait {
-    Run(RetainedRun),
+    Retained(RetainedBatch),
     Lookup(RouteLookup),
 }
 
 /// Retained messages that are being published. Without messages, it only waits for earlier ones.
-pub(super) struct RetainedRun {
+pub(super) struct RetainedBatch {
     messages: Vec<Summary>,
     /// The wait for the client's messages in the outbox, which comes first. It yields false if the
     /// outbox has stalled.
@@ -53,8 +53,8 @@ pub(super) struct RetainedRun {
     published: BoxFuture<'static, Vec<RoutingResult>>,
 }
 
-impl RetainedRun {
-    /// A run without messages, which ends with `earlier`.
+impl RetainedBatch {
+    /// A batch without messages, which ends with `earlier`.
     pub(super) fn waiting_for(earlier: impl Future + Send + 'static) -> Self {
         let published = async move {
             earlier.await;
@@ -136,15 +136,15 @@ impl Publishing {
     }
 
     /// Whether retained messages are being stored or routed.
-    pub(super) fn has_run(&self) -> bool {
+    pub(super) fn has_retained_batch(&self) -> bool {
         self.work.pipeline.is_some()
-            || matches!(self.work.wait.as_deref(), Some(Wait::Run(run)) if !run.messages.is_empty())
+            || matches!(self.work.wait.as_deref(), Some(Wait::Retained(batch)) if !batch.messages.is_empty())
     }
 
     pub(super) fn add_pending(&mut self, mut publish: PendingPublish) {
         let last = self.work.pending.back();
-        publish.has_queued =
-            self.has_run() || last.is_some_and(|last| !last.message.retain || publish.follows_qos_0);
+        publish.has_queued = self.has_retained_batch()
+            || last.is_some_and(|last| !last.message.retain || publish.follows_qos_0);
         self.work.pending.push_back(publish);
     }
 
@@ -154,7 +154,7 @@ impl Publishing {
 
     /// Whether messages are pending or being stored. A SUBSCRIBE and a takeover wait for them.
     pub(crate) fn has_unpublished(&self) -> bool {
-        !self.work.pending.is_empty() || self.has_run()
+        !self.work.pending.is_empty() || self.has_retained_batch()
     }
 
     /// Counts the QoS 0 messages that are still pending when the connection ends. For the others,
@@ -165,11 +165,11 @@ impl Publishing {
         metrics.dropped(QoS::AtMostOnce, abandoned.count());
         let mut is_under_way = self.work.batches_under_way > 0 || self.work.pipeline.is_some();
         match self.work.wait.as_deref() {
-            Some(Wait::Run(run)) if run.outbox.is_some() => {
-                let abandoned = run.messages.iter().filter(|one| one.packet_id.is_none());
+            Some(Wait::Retained(batch)) if batch.outbox.is_some() => {
+                let abandoned = batch.messages.iter().filter(|one| one.packet_id.is_none());
                 metrics.dropped(QoS::AtMostOnce, abandoned.count());
             }
-            Some(Wait::Run(_)) => is_under_way = true,
+            Some(Wait::Retained(_)) => is_under_way = true,
             _ => {}
         }
         if is_under_way {
@@ -216,9 +216,9 @@ impl Publishing {
 
     fn poll_wait(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Poll<Result<(), End>> {
         match self.work.wait.as_deref_mut() {
-            Some(Wait::Run(run)) => {
-                let results = ready!(run.poll(cx))?;
-                let messages = std::mem::take(&mut run.messages);
+            Some(Wait::Retained(batch)) => {
+                let results = ready!(batch.poll(cx))?;
+                let messages = std::mem::take(&mut batch.messages);
                 self.work.wait = None;
                 for (message, result) in messages.into_iter().zip(results) {
                     self.published(client, message, result)?;
@@ -284,10 +284,10 @@ impl Publishing {
         let released = self.released.swap(0, Ordering::AcqRel);
         self.order.follows_outbox = false;
         if is_retained {
-            let run = self.take_retained_run(client.handle.shards());
-            self.publish_run(client, run, released);
+            let batch = self.take_retained_batch(client.handle.shards());
+            self.publish_retained(client, batch, released);
         } else if released > 0 {
-            self.publish_run(client, Vec::new(), released);
+            self.publish_retained(client, Vec::new(), released);
         } else {
             self.route_first(client);
         }
@@ -295,8 +295,9 @@ impl Publishing {
     }
 
     /// Takes the leading retained messages that take the same path to each subscriber: they have
-    /// one leader, and either all or none of them have QoS 0. The run ends once it fills an entry.
-    fn take_retained_run(&mut self, shards: &Shards) -> Vec<PendingPublish> {
+    /// one leader, and either all or none of them have QoS 0. The batch ends once it fills an
+    /// entry.
+    fn take_retained_batch(&mut self, shards: &Shards) -> Vec<PendingPublish> {
         let path = |one: &PendingPublish| (one.leader(shards), one.message.qos == QoS::AtMostOnce);
         let mut retained = self
             .work
@@ -335,10 +336,10 @@ impl Publishing {
             return self.route(client, first.message, first.packet_id, first.position, route);
         }
         let is_free = |one: &&PendingPublish| one.is_plain() && !self.follows_qos_2(&one.message);
-        let run = [&first]
+        let free = [&first]
             .into_iter()
             .chain(self.work.pending.iter().take_while(is_free));
-        let topics: Vec<_> = run.map(|one| one.message.publication.topic().clone()).collect();
+        let topics: Vec<_> = free.map(|one| one.message.publication.topic().clone()).collect();
         self.work.pending.push_front(first);
         let dispatcher = Arc::clone(&client.node.dispatcher);
         self.work.wait = Some(Box::new(Wait::Lookup(RouteLookup {
@@ -367,11 +368,11 @@ impl Publishing {
     }
 
     /// Publishes retained messages once the outbox has sent the client's messages up to `behind`.
-    fn publish_run(&mut self, client: &Client, run: Vec<PendingPublish>, behind: u64) {
+    fn publish_retained(&mut self, client: &Client, batch: Vec<PendingPublish>, behind: u64) {
         let client_id: Arc<str> = (&**client.id()).into();
-        let messages = run.iter().map(PendingPublish::summary).collect();
+        let messages = batch.iter().map(PendingPublish::summary).collect();
         self.order.has_earlier |= behind > 0;
-        let retained = run.into_iter().map(|one| RetainedPublish {
+        let retained = batch.into_iter().map(|one| RetainedPublish {
             may_sync_later: one.message.qos == QoS::AtMostOnce,
             stored: one.stored(&client_id),
             role: self.patience.role(),
@@ -385,7 +386,7 @@ impl Publishing {
             async move { shards.outbox_delivered(shard, behind).await }.boxed()
         });
         let published = async move { retained_order::publish(&dispatcher, retained).await };
-        self.work.wait = Some(Box::new(Wait::Run(RetainedRun {
+        self.work.wait = Some(Box::new(Wait::Retained(RetainedBatch {
             messages,
             outbox,
             published: Box::pin(published),
@@ -443,11 +444,11 @@ mod tests {
 
     #[test]
     fn nothing_is_published_behind_a_stalled_outbox() {
-        let mut run = RetainedRun::waiting_for(async {});
-        run.outbox = Some(async { false }.boxed());
+        let mut batch = RetainedBatch::waiting_for(async {});
+        batch.outbox = Some(async { false }.boxed());
         let cx = &mut Context::from_waker(Waker::noop());
         for _ in 0..3 {
-            assert!(matches!(run.poll(cx), Poll::Ready(Err(End::Fault(_)))));
+            assert!(matches!(batch.poll(cx), Poll::Ready(Err(End::Fault(_)))));
         }
     }
 }

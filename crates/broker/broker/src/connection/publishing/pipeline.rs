@@ -1,13 +1,13 @@
-//! Keeps several runs of a client's retained and plain messages under way at once.
+//! Keeps several batches of a client's retained and plain messages under way at once.
 //!
 //! A single retained message is fastest through the leader of its topic. Further ones have to
 //! queue behind it, or could overtake it through another leader. So the connection locks their
-//! topics instead, and publishes them as a `locked_run`. After a refused lock, the first ones go
+//! topics instead, and publishes them as a `locked_batch`. After a refused lock, the first ones go
 //! through their leader after all, and the rest is locked again.
 //!
-//! A *run* is a sequence of pending messages that are published together. A *lock* is the
+//! A *batch* is a sequence of pending messages that are published together. A *lock* is the
 //! leaders' permission to route retained topics from this node. Only one lock is requested at a
-//! time, and runs are acknowledged in their order.
+//! time, and batches are acknowledged in their order.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -20,12 +20,12 @@ use super::pending::Summary;
 use super::{PendingPublish, Publishing};
 use crate::connection::{Client, End};
 use crate::routing::distribute::RoutingResult;
-use crate::routing::locked_run::{self, EarlierRuns, RunMessage};
+use crate::routing::locked_batch::{self, BatchMessage, EarlierBatches};
 
-/// No further run begins while this many runs, or this many bytes, are under way.
-const RUNS_MAX: usize = 8;
+/// No further batch begins while this many batches, or this many bytes, are under way.
+const BATCHES_MAX: usize = 8;
 const BYTES_MAX: usize = 256 << 10;
-/// Reading goes on until the next run has this many messages or bytes.
+/// Reading goes on until the next batch has this many messages or bytes.
 const GATHERED_MAX: usize = 256;
 const GATHERED_BYTES_MAX: usize = 32 << 10;
 
@@ -34,19 +34,19 @@ pub(super) struct Pipeline {
     owner: u64,
     /// The number of locks that were requested so far.
     locks: u64,
-    next: Option<NextRun>,
-    runs: VecDeque<RunUnderWay>,
-    earlier: EarlierRuns,
+    next: Option<NextBatch>,
+    batches: VecDeque<StartedBatch>,
+    earlier: EarlierBatches,
 }
 
 /// The first pending messages, while their topics are being locked.
-struct NextRun {
+struct NextBatch {
     length: usize,
     deliveries: usize,
     lock: oneshot::Receiver<TopicLock>,
 }
 
-struct RunUnderWay {
+struct StartedBatch {
     messages: Vec<Summary>,
     bytes: usize,
     deliveries: usize,
@@ -71,23 +71,28 @@ impl Pipeline {
             owner: rand::random(),
             locks: 0,
             next: None,
-            runs: VecDeque::new(),
-            earlier: EarlierRuns::default(),
+            batches: VecDeque::new(),
+            earlier: EarlierBatches::default(),
         })
     }
 
     fn has_room(&self) -> bool {
         self.next.is_none()
-            && self.runs.len() < RUNS_MAX
-            && self.runs.iter().map(|run| run.bytes).sum::<usize>() < BYTES_MAX
-            && self.runs.iter().map(|run| run.deliveries).sum::<usize>() < DELIVERIES_MAX
+            && self.batches.len() < BATCHES_MAX
+            && self.batches.iter().map(|batch| batch.bytes).sum::<usize>() < BYTES_MAX
+            && self.batches.iter().map(|batch| batch.deliveries).sum::<usize>() < DELIVERIES_MAX
     }
 
     fn poll_oldest(&mut self, cx: &mut Context<'_>) -> Result<Option<Vec<(Summary, RoutingResult)>>, End> {
-        let Some(Poll::Ready(results)) = self.runs.front_mut().map(|run| run.results.poll_unpin(cx)) else {
+        let Some(Poll::Ready(results)) = self.batches.front_mut().map(|batch| batch.results.poll_unpin(cx))
+        else {
             return Ok(None);
         };
-        let messages = self.runs.pop_front().into_iter().flat_map(|run| run.messages);
+        let messages = self
+            .batches
+            .pop_front()
+            .into_iter()
+            .flat_map(|batch| batch.messages);
         Ok(Some(
             messages.zip(results.map_err(|_| End::UNCONFIRMED)?).collect(),
         ))
@@ -96,10 +101,10 @@ impl Pipeline {
 
 impl Publishing {
     /// Whether further messages are read although some are pending, so that they share the next
-    /// run.
-    pub(super) fn gathers_run(&self) -> bool {
+    /// batch.
+    pub(super) fn gathers_batch(&self) -> bool {
         let pending = &self.work.pending;
-        (self.has_run() || pending.front().is_some_and(|first| first.message.retain))
+        (self.has_retained_batch() || pending.front().is_some_and(|first| first.message.retain))
             && pending.len() < GATHERED_MAX
             && total_bytes(pending.iter()) < GATHERED_BYTES_MAX
     }
@@ -128,7 +133,7 @@ impl Publishing {
         let pipeline = self.work.pipeline.get_or_insert_with(Pipeline::new);
         pipeline.locks += 1;
         let lock = shards.lock_topics(pipeline.owner, pipeline.locks, topics);
-        pipeline.next = Some(NextRun {
+        pipeline.next = Some(NextBatch {
             length,
             deliveries,
             lock,
@@ -136,7 +141,7 @@ impl Publishing {
         true
     }
 
-    /// Answers finished runs and begins new ones. Returns true on progress.
+    /// Answers finished batches and begins new ones. Returns true on progress.
     pub(super) fn poll_pipeline(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Result<bool, End> {
         let mut any = false;
         while let Some(pipeline) = &mut self.work.pipeline {
@@ -155,11 +160,11 @@ impl Publishing {
         }
         self.work
             .pipeline
-            .take_if(|pipeline| pipeline.next.is_none() && pipeline.runs.is_empty());
+            .take_if(|pipeline| pipeline.next.is_none() && pipeline.batches.is_empty());
         Ok(any)
     }
 
-    /// Publishes the next run, if its lock is granted.
+    /// Publishes the next batch, if its lock is granted.
     fn take_lock_answer(&mut self, client: &Client, lock: Option<TopicLock>) {
         let Some(next) = self
             .work
@@ -173,26 +178,26 @@ impl Publishing {
             self.work.is_contested = true;
             return;
         };
-        let run: Vec<PendingPublish> = self.work.pending.drain(..next.length).collect();
-        let messages = run.iter().map(PendingPublish::summary).collect();
-        let bytes = total_bytes(run.iter());
+        let batch: Vec<PendingPublish> = self.work.pending.drain(..next.length).collect();
+        let messages = batch.iter().map(PendingPublish::summary).collect();
+        let bytes = total_bytes(batch.iter());
         let client_id = (&**client.id()).into();
-        let run = run.into_iter().map(|one| RunMessage {
+        let batch = batch.into_iter().map(|one| BatchMessage {
             stored: one.message.retain.then(|| one.stored(client.id())),
             published: self.hand_off(client, &client_id, one),
         });
-        let run = run.collect();
+        let batch = batch.collect();
         let Some(pipeline) = &mut self.work.pipeline else {
             return;
         };
-        let results = locked_run::publish(
+        let results = locked_batch::publish(
             &client.node.dispatcher,
             lock,
-            run,
+            batch,
             self.patience.role(),
             &mut pipeline.earlier,
         );
-        pipeline.runs.push_back(RunUnderWay {
+        pipeline.batches.push_back(StartedBatch {
             messages,
             bytes,
             deliveries: next.deliveries,

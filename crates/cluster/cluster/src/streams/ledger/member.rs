@@ -86,23 +86,23 @@ impl Member {
         let mut left = wanted;
         let mut from = 0;
         while left > 0
-            && let Some(run) = self.next_run(waiting, from)
+            && let Some(range) = self.next_range(waiting, from)
         {
-            from = run.end.min(run.start + left);
-            left -= self.queue.insert(run.start..from);
-            waiting.remove(run.start..from);
+            from = range.end.min(range.start + left);
+            left -= self.queue.insert(range.start..from);
+            waiting.remove(range.start..from);
         }
         left < wanted
     }
 
     /// The first range of waiting messages, from an offset on, that the member has not declined.
-    fn next_run(&self, waiting: &Offsets, mut from: u64) -> Option<Range<u64>> {
+    fn next_range(&self, waiting: &Offsets, mut from: u64) -> Option<Range<u64>> {
         loop {
-            let run = waiting.range_from(from)?;
-            match self.declined.range_from(run.start) {
-                Some(declined) if declined.start == run.start => from = declined.end,
-                Some(declined) => return Some(run.start..run.end.min(declined.start)),
-                None => return Some(run),
+            let range = waiting.range_from(from)?;
+            match self.declined.range_from(range.start) {
+                Some(declined) if declined.start == range.start => from = declined.end,
+                Some(declined) => return Some(range.start..range.end.min(declined.start)),
+                None => return Some(range),
             }
         }
     }

@@ -1,13 +1,13 @@
-//! Stores and routes a run (consecutive messages of one publisher) on the publisher's own node.
+//! Stores and routes a batch (consecutive messages of one publisher) on the publisher's own node.
 //!
 //! Normally the leader of a topic's shard routes its retained messages. Suppose a gateway sends
 //! `a/state` (retained), `a/event`, `b/state` (retained), `b/event`. To stay in order, each message
 //! would have to wait until the one before it has arrived. With a lock, the exclusive right to
 //! store and route these retained topics, this node stores both states at once, and then sends all
-//! four in order. The next run is stored meanwhile.
+//! four in order. The next batch is stored meanwhile.
 //!
-//! A retained message is routed only after it is stored. Runs are routed in order, and a lock is
-//! held until the destinations of its run and of all earlier runs have answered.
+//! A retained message is routed only after it is stored. Batches are routed in order, and a lock is
+//! held until the destinations of its batch and of all earlier batches have answered.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,28 +24,29 @@ use crate::routing::distribute::{Distribution, PublishedMessage, RoutingResult, 
 use crate::routing::lookup::look_up;
 use crate::routing::retained_order::{outcome, retain};
 
-pub(crate) struct RunMessage {
+pub(crate) struct BatchMessage {
     /// The message as its shard stores it, if it is retained.
     pub(crate) stored: Option<Publication>,
     pub(crate) published: PublishedMessage,
 }
 
-/// The progress of a publisher's runs so far. Each receiver completes when its sender is dropped.
+/// The progress of a publisher's batches so far. Each receiver completes when its sender is
+/// dropped.
 #[derive(Default)]
-pub(crate) struct EarlierRuns {
+pub(crate) struct EarlierBatches {
     routed: Option<oneshot::Receiver<()>>,
     arrived: Option<oneshot::Receiver<()>>,
-    /// Whether the last run ends with QoS 0, which a following higher QoS has to wait for.
+    /// Whether the last batch ends with QoS 0, which a following higher QoS has to wait for.
     ends_with_qos_0: bool,
 }
 
-/// Messages with their indexes in the run.
+/// Messages with their indexes in the batch.
 type Placed = Vec<(usize, PublishedMessage)>;
 
-struct LockedRun {
+struct LockedBatch {
     dispatcher: Arc<Dispatcher>,
     role: RoundRole,
-    earlier: EarlierRuns,
+    earlier: EarlierBatches,
     results: Vec<RoutingResult>,
     /// The parts that await their destinations' answers, with the indexes of their messages.
     under_way: Vec<(Vec<usize>, Distribution)>,
@@ -60,19 +61,19 @@ fn has_qos_0(published: &PublishedMessage) -> bool {
 pub(crate) fn publish(
     dispatcher: &Arc<Dispatcher>,
     lock: TopicLock,
-    mut messages: Vec<RunMessage>,
+    mut messages: Vec<BatchMessage>,
     role: RoundRole,
-    earlier: &mut EarlierRuns,
+    earlier: &mut EarlierBatches,
 ) -> oneshot::Receiver<Vec<RoutingResult>> {
     let stored = store(dispatcher, &mut messages, role);
     let (routing, routed) = oneshot::channel();
     let (travelling, arrived) = oneshot::channel();
-    let with_this = EarlierRuns {
+    let with_this = EarlierBatches {
         routed: Some(routed),
         arrived: Some(arrived),
         ends_with_qos_0: messages.last().is_some_and(|last| has_qos_0(&last.published)),
     };
-    let mut run = LockedRun {
+    let mut batch = LockedBatch {
         dispatcher: Arc::clone(dispatcher),
         role: if role == RoundRole::Skips {
             role
@@ -83,18 +84,18 @@ pub(crate) fn publish(
         results: vec![RoutingResult::UNCONFIRMED; messages.len()],
         under_way: Vec::new(),
     };
-    fault!(dispatcher.cluster.faults(), overtakes_runs => run.earlier = EarlierRuns::default());
+    fault!(dispatcher.cluster.faults(), overtakes_batches => batch.earlier = EarlierBatches::default());
     let (answer, answered) = oneshot::channel();
     tokio::spawn(async move {
-        let messages = run.without_failed(messages, &stored.await);
-        run.route(messages).await;
+        let messages = batch.without_failed(messages, &stored.await);
+        batch.route(messages).await;
         drop(routing);
-        while !run.under_way.is_empty() {
-            run.await_last_part().await;
+        while !batch.under_way.is_empty() {
+            batch.await_last_part().await;
         }
-        OptionFuture::from(run.earlier.arrived).await;
+        OptionFuture::from(batch.earlier.arrived).await;
         drop((lock, travelling));
-        drop(answer.send(run.results));
+        drop(answer.send(batch.results));
     });
     answered
 }
@@ -102,7 +103,7 @@ pub(crate) fn publish(
 /// Proposes the retained messages. The future returns the shards that failed, with the reasons.
 fn store(
     dispatcher: &Dispatcher,
-    messages: &mut [RunMessage],
+    messages: &mut [BatchMessage],
     role: RoundRole,
 ) -> impl Future<Output = BTreeMap<ShardId, Reply>> + use<> {
     let shards = dispatcher.cluster.shards();
@@ -136,12 +137,12 @@ fn store(
     }
 }
 
-impl LockedRun {
+impl LockedBatch {
     /// Records the failures of retained messages that are not stored, and returns the others.
-    fn without_failed(&mut self, messages: Vec<RunMessage>, failed: &BTreeMap<ShardId, Reply>) -> Placed {
+    fn without_failed(&mut self, messages: Vec<BatchMessage>, failed: &BTreeMap<ShardId, Reply>) -> Placed {
         let shards = self.dispatcher.cluster.shards();
         let mut placed = Vec::with_capacity(messages.len());
-        for (place, RunMessage { published, .. }) in messages.into_iter().enumerate() {
+        for (place, BatchMessage { published, .. }) in messages.into_iter().enumerate() {
             let topic = published.message.publication.topic().as_str();
             if published.message.retain
                 && let Some(reply) = failed.get(&shards.shard_of_topic(topic))
