@@ -3,19 +3,6 @@
 
 /// Route patterns (wildcard filters that stand for many routes) can be replaced and removed.
 pub const PATTERN_RETIREMENT: u32 = 5;
-/// A will can wait for its client to return, also with a clean session.
-pub const WILL_GRACE: u32 = 9;
-/// The meta group checks a tenant's quota of streams.
-pub const STREAM_QUOTAS: u32 = 9;
-/// The meta group records when a tenant was deleted, and bans its tokens.
-pub const TENANT_DELETIONS: u32 = 9;
-/// Integrations that publish in the cluster have fencing tokens, and can set records aside.
-/// Cancellations hold for their repeats.
-pub const FENCES: u32 = 9;
-/// A message says whether its expiry is the default.
-pub const DEFAULT_EXPIRY_MARK: u32 = 9;
-/// A cluster can wait for a restore, and records its backups. These have wills and offsets.
-pub const RESTORES: u32 = 9;
 /// Each question to a peer has a message of its own.
 pub const OWN_QUESTIONS: u32 = 10;
 /// A repeated cancellation renews its bar.

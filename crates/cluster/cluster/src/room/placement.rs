@@ -103,7 +103,7 @@ impl Ledger {
         self.nodes.contains_key(&node)
     }
 
-    /// The room that a node lacks for a copy. A node of version 0.5.0 reports none, and lacks none.
+    /// The room that a node lacks for a copy. A node without a report lacks none.
     fn lack(&self, node: u64, shard: usize, is_missing: bool) -> Size {
         let Some(account) = self.nodes.get(&node) else {
             return Size::default();
