@@ -8,6 +8,7 @@ mod cluster;
 mod commands;
 pub(crate) mod comparison;
 mod continuity;
+mod erased;
 mod history;
 mod login_service;
 mod messages;
@@ -37,6 +38,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router, routing};
 use utoipa::OpenApi;
 
+use self::erased::Erased;
 use self::signature::Signature;
 use self::{
     access_lists::*, client_subscriptions::*, clients::*, cluster::*, commands::*, comparison::*,
@@ -59,7 +61,8 @@ macro_rules! router {
                 signature::of(&self::$route);
             // `access::guard` runs first, so a large body is read only from a caller with write
             // access.
-            let handler = routing::$method(self::$route)$($(.layer(DefaultBodyLimit::max($bytes_max)))?)?;
+            let handler = routing::$method(Erased::new(self::$route))
+                $($(.layer(DefaultBodyLimit::max($bytes_max)))?)?;
             router = router.route($path, handler);
         )+
         router
