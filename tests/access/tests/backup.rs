@@ -219,6 +219,22 @@ fn a_backup_goes_on_if_a_stream_is_deleted_meanwhile() -> Result<()> {
 }
 
 #[test]
+fn an_exact_restore_does_not_take_a_404_for_a_removal() -> Result<()> {
+    let world = empty()?;
+    ctl(&world, "users add device --no-password", "")?;
+    let backup = ctl(&world, "backup", "")?;
+    ctl(&world, "users add intruder --no-password", "")?;
+    let address = proxy(world.broker.admin_addr(), |request| {
+        request.starts_with("DELETE").then_some((404, "not here"))
+    })?;
+    let error = harness::ctl(address, "restore --exact", &backup).unwrap_err();
+    ensure!(error.to_string().contains("intruder is not removed"), "{error}");
+    ctl(&world, "restore --exact", &backup)?;
+    ensure!(!ctl(&world, "users", "")?.contains("intruder"));
+    Ok(())
+}
+
+#[test]
 fn a_backup_fails_if_the_status_is_that_of_a_stopping_node() -> Result<()> {
     let world = empty()?;
     let stopping = r#"{"cluster_id": "", "awaits_restore": false, "node": "n", "ready": false, "shards": 0,

@@ -155,12 +155,12 @@ fn remove_users(ctl: &Ctl<'_>, names: &[String]) -> anyhow::Result<usize> {
     Ok(staying)
 }
 
-/// Whether the cluster has objected to a removal.
+/// Whether a removal was refused.
 fn stays(name: &str, answer: anyhow::Result<String>) -> anyhow::Result<bool> {
     let Err(error) = answer else { return Ok(false) };
     match status_of(&error) {
-        Some(404) => Ok(false),
-        Some(409) => {
+        // A 404 proves no removal: a proxy may have sent it, or may have changed the path.
+        Some(404 | 409) => {
             eprintln!("flotilla: {} is not removed: {error}", plain(name));
             Ok(true)
         }
