@@ -10,8 +10,9 @@ use tokio::task::block_in_place;
 use crate::support::{Away, Examples, Webhook, old_program, pack, protocol_of, unpack};
 
 /// The folders with archives, and the protocol of the version that wrote each.
-const LAYOUTS: [(&str, u32); 8] = [
+const LAYOUTS: [(&str, u32); 9] = [
     ("layout-2", 1),
+    ("layout-2-protocol-2", 2),
     ("layout-2-protocol-3", 3),
     ("layout-3", 4),
     ("layout-3-protocol-5", 5),
