@@ -134,3 +134,17 @@ async fn wait_for_counts_only_the_named_receiver() -> Result<()> {
     assert_eq!(answer.status, 400);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_without_a_qos_waits_for_an_absent_device() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let options = ConnectOptions::v5("door").persistent();
+    let mut door = Client::connect(broker.mqtt_addr(), options.clone()).await?;
+    door.subscribe("door/commands", 1).await?;
+    door.disconnect().await?;
+    let message = json!({"topic": "door/commands", "payload": "open"});
+    Api::at(broker.admin_addr()).post("/api/v1/publish", &message)?;
+    let mut door = Client::connect(broker.mqtt_addr(), options.resume()).await?;
+    assert_eq!(door.receive().await?.publication.payload_slice(), b"open");
+    Ok(())
+}

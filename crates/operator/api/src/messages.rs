@@ -115,6 +115,10 @@ pub struct RetainedView {
     pub shard: u32,
 }
 
+fn default_qos() -> u8 {
+    1
+}
+
 /// A message to publish or retain.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -127,9 +131,9 @@ pub struct Message {
     /// Encoding of `payload`.
     #[serde(default)]
     pub encoding: Encoding,
-    /// QoS.
-    #[serde(default)]
-    #[schema(maximum = 2, default = 0)]
+    /// QoS. With 0, the message is not kept for absent clients.
+    #[serde(default = "default_qos")]
+    #[schema(maximum = 2, default = 1)]
     pub qos: u8,
     /// RETAIN flag.
     #[serde(default)]
