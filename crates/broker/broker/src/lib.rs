@@ -251,7 +251,15 @@ impl Broker {
     /// Whether load balancers should send clients: every shard has a leader, and the node can write
     /// and is not draining.
     pub fn is_ready(&self) -> bool {
-        self.node.cluster.is_ready() && !self.node.cluster.waits_for_disk() && !self.is_draining()
+        self.node.is_ready() && !self.node.cluster.waits_for_disk() && !self.is_draining()
+    }
+
+    /// Reports that the streams and integrations of the configuration exist in the cluster. A node
+    /// that has any is not ready before that.
+    pub fn confirm_streams(&self) {
+        self.node
+            .awaits_streams
+            .store(false, std::sync::atomic::Ordering::Release);
     }
 
     /// Whether the cluster stores passwords, or has done so.

@@ -11,7 +11,7 @@ use super::{ByteSize, StreamKey, TimeSpan};
 
 section! {
     /// Declared streams, and declared groups of shared subscriptions: one `[[streams]]` block each,
-    /// at most 1,000. The node declares them in the cluster when it is ready, and after each
+    /// at most 1,000. The node declares them in the cluster before it is ready, and after each
     /// reload. An existing stream gets only the keys that have changed in its block. Removing a
     /// block deletes nothing.
     #[marks(Reloadable)]

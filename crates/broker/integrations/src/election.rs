@@ -286,7 +286,7 @@ impl LocalCandidate {
 
     /// Starts or stops the run. A changed one starts again once it has ended.
     fn steer(&mut self, definition: &Arc<Definition>, stream: Option<Arc<Stream>>) {
-        let is_open = !self.operator.cluster().awaits_restore();
+        let is_open = !self.operator.cluster().awaits_restore() && !self.operator.awaits_streams();
         let may_run = is_open && self.is_chosen() && !self.lacks_lease(definition);
         let mut wanted = stream.filter(|stream| may_run && !stream.is_paused);
         if let Some(stream) = wanted.take_if(|stream| self.lacks_epoch(definition, stream))

@@ -121,7 +121,7 @@ impl Node {
     /// Like `operator`, but only while the node serves clients.
     pub(crate) fn ready(&self) -> Result<Operator, AdminError> {
         let operator = self.operator()?;
-        if !operator.cluster().is_ready() {
+        if !operator.is_ready() {
             return Err(not_ready(operator.cluster(), "this node is not ready"));
         }
         Ok(operator)

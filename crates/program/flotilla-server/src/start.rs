@@ -2,6 +2,7 @@
 //! them in reverse order.
 
 mod admin_port;
+mod first_streams;
 mod report;
 mod screen;
 pub(crate) mod security;
@@ -182,6 +183,7 @@ async fn serve(
         certificates,
     ));
     tokio::spawn(Arc::clone(&reloader).watch(config.node.watch_files.get()));
+    confirm_streams(&config, &broker, &reloader, &integrations);
     admin.serve(Node {
         broker: broker.clone(),
         config,
@@ -264,6 +266,21 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<I
             })
         }),
     }
+}
+
+fn confirm_streams(
+    config: &Config,
+    broker: &SharedBroker,
+    reloader: &Arc<Reloader>,
+    integrations: &Arc<Integrations>,
+) {
+    let (reloader, integrations) = (Arc::clone(reloader), Arc::clone(integrations));
+    let are_declared = move || reloader.declarer().has_declared() && integrations.are_declared();
+    tokio::spawn(first_streams::confirm(
+        broker.clone(),
+        first_streams::names(config),
+        are_declared,
+    ));
 }
 
 async fn start_integrations(broker: &Broker, definitions: Vec<Definition>) -> Arc<Integrations> {

@@ -1,4 +1,4 @@
-//! Declares the `[[streams]]` of the configuration in the cluster: once the node is ready, and after
+//! Declares the `[[streams]]` of the configuration in the cluster: before the node is ready, and after
 //! each reload. It is never repeated in between, so nodes with different files do not fight.
 //!
 //! An existing stream gets only the keys that have changed since this node last declared its block.
@@ -8,6 +8,8 @@ mod blocks;
 mod record;
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use admin::SharedBroker;
@@ -26,25 +28,38 @@ const READY_POLL: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Handle of the task that declares streams. The task ends with this value.
-pub(crate) struct Declarer(watch::Sender<Blocks>);
+pub(crate) struct Declarer {
+    blocks: watch::Sender<Blocks>,
+    has_declared: Arc<AtomicBool>,
+}
 
 impl Declarer {
     /// Starts to declare the configured streams in the background.
     pub(crate) fn start(config: &Config, broker: SharedBroker) -> Self {
         let blocks = by_name(&config.streams);
         let (sender, receiver) = watch::channel(blocks.clone());
-        tokio::spawn(run(receiver, blocks, config.node.data_dir.clone(), broker));
-        Self(sender)
+        let has_declared = Arc::<AtomicBool>::default();
+        let data_dir = config.node.data_dir.clone();
+        tokio::spawn(run(receiver, blocks, data_dir, broker, Arc::clone(&has_declared)));
+        Self {
+            blocks: sender,
+            has_declared,
+        }
+    }
+
+    /// Whether each block has been declared or refused since the start.
+    pub(crate) fn has_declared(&self) -> bool {
+        self.has_declared.load(Ordering::Acquire)
     }
 
     /// Declares these streams, in place of those that are still waiting.
     pub(crate) fn declare(&self, streams: &[Stream]) {
-        self.0.send_replace(by_name(streams));
+        self.blocks.send_replace(by_name(streams));
     }
 
     /// The settings in which a stream differs from its block, if it has one.
     pub(crate) fn differences(&self, stream: &proto::Stream) -> Vec<ConfigDifference> {
-        match self.0.borrow().get(&stream.name) {
+        match self.blocks.borrow().get(&stream.name) {
             Some(block) => differences(block, stream),
             None => Vec::new(),
         }
@@ -76,6 +91,7 @@ async fn run(
     at_start: Blocks,
     data_dir: PathBuf,
     broker: SharedBroker,
+    has_declared: Arc<AtomicBool>,
 ) {
     describe_gauge!(
         "flotilla_config_streams_undeclared",
@@ -92,6 +108,7 @@ async fn run(
             declared = declare_all(&blocks, &mut record.blocks, &broker, &undeclared) => declared,
         };
         let Some(declared) = declared else { return };
+        has_declared.store(true, Ordering::Release);
         record.save().await;
         if !blocks.is_empty() {
             let refused = blocks.len() - declared;
@@ -174,8 +191,8 @@ async fn declare_when_possible(
     }
 }
 
-/// Waits until the node is ready. `None`: it has stopped.
-async fn ready_cluster(broker: &SharedBroker) -> Option<Cluster> {
+/// Waits until the cluster serves. `None`: the node has stopped.
+pub(crate) async fn ready_cluster(broker: &SharedBroker) -> Option<Cluster> {
     loop {
         let cluster = broker.with(Broker::cluster)?;
         if cluster.is_ready() {

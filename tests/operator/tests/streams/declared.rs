@@ -1,6 +1,8 @@
 //! Streams and groups are declared, shown and deleted.
 
-use harness::{Broker, BrokerOptions, Cluster, ClusterOptions};
+use harness::{
+    Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, LIMIT, Message, wait_for,
+};
 use serde_json::json;
 
 use super::{
@@ -272,4 +274,28 @@ async fn every_node_reports_all_partitions() {
         )
         .await;
     }
+}
+
+/// The streams are declared in the order of their names, so `orders` comes last.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_acknowledged_message_is_in_the_configured_streams() -> anyhow::Result<()> {
+    let names = (0..30)
+        .map(|number| format!("a{number}"))
+        .chain(["orders".to_owned()]);
+    let blocks = names.map(|name| format!("[[streams]]\nname = '{name}'\nfilters = ['{name}/#']\n"));
+    let mut cluster = Cluster::prepare(ClusterOptions::of(1, blocks.collect::<String>()))?;
+    cluster.launch(0)?;
+    let mut shop = None;
+    let is_connected = async || {
+        shop = Client::connect(cluster.mqtt_addr(0), ConnectOptions::v5("shop"))
+            .await
+            .ok();
+        shop.is_some()
+    };
+    wait_for(is_connected, LIMIT).await?;
+    shop.unwrap()
+        .publish(Message::new("orders/new", "1").qos(1))
+        .await?;
+    wait_until(cluster.admin_addr(0), "orders", json!({"messages": 1})).await;
+    Ok(())
 }

@@ -165,7 +165,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         if method.is_none_or(|method| TOKEN_METHODS.contains(&method)) {
             slot.inspect(|slot| slot.complete());
         }
-        if !self.node.cluster.is_ready() {
+        if !self.node.is_ready() {
             Box::pin(self.await_readiness()).await?;
         }
         self.check_node(connect.version)?;
@@ -224,7 +224,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     /// Refuses every client while the node is not ready, overloaded, draining or full.
     fn check_node(&mut self, version: ProtocolVersion) -> Result<(), Refusal> {
         let node = self.node;
-        let (why, reason_code, detail) = if !node.cluster.is_ready() {
+        let (why, reason_code, detail) = if !node.is_ready() {
             let detail = match node.cluster.ops().leaving() {
                 LeaveState::Left => {
                     self.private_cause = Some(Box::new(Cause::node_left()));

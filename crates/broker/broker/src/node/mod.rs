@@ -7,7 +7,7 @@ mod intake;
 pub(crate) mod sys_topics;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use access::http_auth::StoredDenials;
 use access::rules::AutoSubscription;
@@ -95,6 +95,9 @@ pub(crate) struct Node {
     /// The number of closed connections whose last packets are still being written, or whose
     /// messages are still on their way to other members.
     pub(crate) closing_connections: AtomicUsize,
+    /// Whether streams or integrations of the configuration may not exist yet. They would miss the
+    /// messages that the node acknowledged meanwhile.
+    pub(crate) awaits_streams: AtomicBool,
     /// Cancelled when the node stops.
     pub(crate) stopping: CancellationToken,
     /// Start of the steady clock for rates and timeouts.
@@ -136,6 +139,7 @@ impl Node {
                 .iter()
                 .flat_map(|line| AutoSubscription::parse(line))
                 .collect(),
+            awaits_streams: AtomicBool::new(!config.streams.is_empty() || !config.integrations.is_empty()),
             config,
             audit: Audit::new(Arc::clone(&clock), Arc::clone(&metrics)),
             clock,
@@ -161,6 +165,11 @@ impl Node {
             next_connection: AtomicU64::new(1),
             next_message: AtomicU64::new(1),
         }
+    }
+
+    /// Whether the node may take messages.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.cluster.is_ready() && !self.awaits_streams.load(Ordering::Acquire)
     }
 
     /// The current settings.

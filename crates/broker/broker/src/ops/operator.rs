@@ -109,6 +109,16 @@ impl Operator {
         self.node.config.node.shown_name()
     }
 
+    /// Whether the node may take messages: the cluster serves, and has the configured streams.
+    pub fn is_ready(&self) -> bool {
+        self.node.is_ready()
+    }
+
+    /// Whether streams or integrations of this node's configuration may not exist yet.
+    pub fn awaits_streams(&self) -> bool {
+        self.node.awaits_streams.load(Ordering::Acquire)
+    }
+
     /// The cluster's clock, used for the expiry of messages and sessions.
     pub fn now_ms(&self) -> u64 {
         self.node.clock.now_ms()
@@ -322,7 +332,7 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
         resident_bytes: resident_bytes().unwrap_or(0),
         subscriptions: Some(totals.subscriptions.load(Ordering::Relaxed)),
         admin_address: node.config.admin.bind.to_string(),
-        unready: !node.cluster.is_ready(),
+        unready: !node.is_ready(),
         is_damaged: node.cluster.is_damaged(),
         resources: Some(resources(node)),
         is_admin_encrypted: node.config.admin.cert.is_some(),

@@ -37,7 +37,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Ok(());
         }
         let wait = READY_WAIT.min(self.live.limits.connect_timeout.get() / 2);
-        while !node.cluster.is_ready() && !node.drain.is_asking() && self.opened.elapsed() < wait {
+        while !node.is_ready() && !node.drain.is_asking() && self.opened.elapsed() < wait {
             self.unless_gone(sleep(READY_CHECK_INTERVAL)).await?;
         }
         Ok(())
