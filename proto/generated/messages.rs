@@ -374,17 +374,7 @@ pub struct RoomOutlook {
 }
 /// Nested message and enum types in `RoomOutlook`.
 pub mod room_outlook {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum State {
         Fine = 0,
@@ -492,6 +482,9 @@ pub struct Stream {
     /// The offsets from a backup that a consumer has to commit before it reads on.
     #[prost(message, repeated, tag = "21")]
     pub restored_offsets: ::prost::alloc::vec::Vec<ConsumerOffset>,
+    /// See `RewindGroup`.
+    #[prost(bool, tag = "22")]
+    pub rewind_keeps_backlog: bool,
 }
 /// A consumer group's committed offset in Kafka.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -622,7 +615,7 @@ pub struct DeleteStream {
     #[prost(uint64, tag = "1")]
     pub version: u64,
 }
-/// Moves a group's position to a time. Later messages are unfinished, and earlier ones finished.
+/// Makes a group's messages unfinished from a time on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RewindGroup {
     #[prost(uint64, tag = "1")]
@@ -630,6 +623,9 @@ pub struct RewindGroup {
     /// The new `Stream.rewinds`. A repeated command changes nothing.
     #[prost(uint64, tag = "2")]
     pub rewinds: u64,
+    /// Earlier messages stay as they are. Otherwise they are skipped. Since protocol 10.
+    #[prost(bool, tag = "3")]
+    pub keeps_backlog: bool,
 }
 /// A message of a stream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -700,6 +696,8 @@ pub struct PartitionPlan {
     pub rewinds: u64,
     #[prost(uint64, tag = "5")]
     pub rewound_to_ms: u64,
+    #[prost(bool, tag = "6")]
+    pub rewind_keeps_backlog: bool,
 }
 /// A command for a stream's partition in this shard. Rejected as NO_STREAM if it was deleted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -779,7 +777,7 @@ pub struct AppendRecord {
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Settle {
-    /// Acknowledged, or skipped after a rewind.
+    /// Acknowledged. A rewind reopens whole blocks, so some are finished a second time.
     #[prost(message, repeated, tag = "1")]
     pub finished: ::prost::alloc::vec::Vec<SequenceRange>,
     #[prost(message, repeated, tag = "2")]
@@ -790,6 +788,9 @@ pub struct Settle {
     /// Sent to a member whose connection ended without an acknowledgement.
     #[prost(message, repeated, tag = "4")]
     pub attempts: ::prost::alloc::vec::Vec<Attempt>,
+    /// Never delivered, because a rewind has skipped them. Since protocol 10.
+    #[prost(message, repeated, tag = "5")]
+    pub skipped: ::prost::alloc::vec::Vec<SequenceRange>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attempt {
@@ -975,17 +976,7 @@ pub struct Growth {
 }
 /// Nested message and enum types in `Growth`.
 pub mod growth {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Phase {
         /// Shards create the new partitions. Messages still go to the earlier ones.
@@ -2477,17 +2468,7 @@ pub struct Rejected {
 }
 /// Nested message and enum types in `Rejected`.
 pub mod rejected {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,
@@ -3385,17 +3366,7 @@ pub struct Measure {
 }
 /// Nested message and enum types in `Measure`.
 pub mod measure {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Kind {
         Sessions = 0,
@@ -3749,17 +3720,7 @@ pub struct FoundRoute {
 }
 /// Nested message and enum types in `FoundRoute`.
 pub mod found_route {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Certainty {
         /// The node does not hold the filter, or has not heard from all nodes yet.
@@ -4790,17 +4751,7 @@ pub struct Failed {
 }
 /// Nested message and enum types in `Failed`.
 pub mod failed {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,
@@ -5998,6 +5949,9 @@ pub struct PartitionRecord {
     pub moved_keys_start: u64,
     #[prost(uint64, tag = "17")]
     pub moved_keys_end: u64,
+    /// The offsets below `skips_before` that were unfinished at the last rewind. Since protocol 10.
+    #[prost(message, repeated, tag = "18")]
+    pub waited: ::prost::alloc::vec::Vec<SequenceRange>,
 }
 /// The numbering of a partition's dead letters.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -127,10 +127,9 @@ async fn grow_under_load(world: &World) -> Result<()> {
         ensure!(used.count() > 4, "the new partitions are not used");
     }
     world
-        .command(
-            1,
-            |cluster| async move { cluster.streams().rewind(GROUP, 0).await },
-        )
+        .command(1, |cluster| async move {
+            cluster.streams().rewind(GROUP, 0, true).await
+        })
         .await??;
     let mut latecomer = subscriber("latecomer", "$stream/log").await?;
     tokio::try_join!(

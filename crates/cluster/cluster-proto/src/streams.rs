@@ -126,6 +126,7 @@ impl Stream {
             keeps_finished: !self.is_group() || self.keep_for_ms > 0,
             rewinds: self.rewinds,
             rewound_to_ms: self.rewound_to_ms,
+            rewind_keeps_backlog: self.rewind_keeps_backlog,
         }
     }
 }

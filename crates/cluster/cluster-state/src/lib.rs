@@ -23,9 +23,9 @@ pub use meta::{MetaEffect, MetaState, SettingDifference};
 pub use offsets::Offsets;
 pub use placement::shard_of;
 pub use shard::{
-    ApplyContext, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind, Footprint,
-    Item, MessageCopy, MessageId, OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks, OwnedSession,
-    Partition, PendingTimer, QueueItem, QueueLengths, REFERENCE_BYTES, Receipt, SessionCopy, SessionView,
-    ShardState, StreamDrop, Surplus, WorkLimit, is_other_user, source_number,
+    ApplyContext, BeforeRewind, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind,
+    Footprint, Item, MessageCopy, MessageId, OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks,
+    OwnedSession, Partition, PendingTimer, QueueItem, QueueLengths, REFERENCE_BYTES, Receipt, SessionCopy,
+    SessionView, ShardState, StreamDrop, Surplus, WorkLimit, is_other_user, source_number,
 };
 pub use spread::{copies, spread, spread_around};

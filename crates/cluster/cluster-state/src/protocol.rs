@@ -7,6 +7,8 @@ pub const PATTERN_RETIREMENT: u32 = 5;
 pub const OWN_QUESTIONS: u32 = 10;
 /// A repeated cancellation renews its bar.
 pub const RENEWED_BARS: u32 = 10;
+/// A rewind can keep the backlog, and counts the messages that it skips.
+pub const HARMLESS_REWINDS: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -11,6 +11,8 @@ use cluster_proto::{
     RestoreRecord, SequenceRange, Settle, SizeLimit, StreamBlock, StreamRecord, SyncPartitions,
     TakeDeadLetters, Transfer, Trim, TrimClass, rejected::Reason,
 };
+use cluster_state::BeforeRewind;
+use cluster_state::protocol::HARMLESS_REWINDS;
 use cluster_state::{Effect, OutboxBody, ShardState, StreamDrop};
 use prost::Message;
 
@@ -23,6 +25,7 @@ const GROUP: PartitionPlan = PartitionPlan {
     keeps_finished: false,
     rewinds: 0,
     rewound_to_ms: 0,
+    rewind_keeps_backlog: false,
 };
 const KEEPING: PartitionPlan = PartitionPlan {
     keeps_finished: true,
@@ -345,11 +348,73 @@ fn a_rewind_reopens_messages_and_voids_earlier_acknowledgements() {
         }],
     ));
     assert!(is_rejected(&shard.apply(finish(0, 38)), Reason::StaleEpoch));
+    assert_eq!(after_rewind(&shard, None), Vec::from_iter(20..39));
+}
+
+/// The numbers of the unfinished messages for which a rewind has this verdict.
+fn after_rewind(shard: &Shard, verdict: Option<BeforeRewind>) -> Vec<u64> {
     let partition = shard.state.partition(STREAM).unwrap();
-    let lent = unfinished(&shard)
-        .into_iter()
-        .filter(|(offset, at_ms)| !partition.skips(*offset, *at_ms));
-    assert!(lent.map(|(_, number)| number).eq(20..39));
+    let mut found = unfinished(shard);
+    found.retain(|(offset, at_ms)| partition.before_rewind(*offset, *at_ms) == verdict);
+    found.into_iter().map(|(_, number)| number).collect()
+}
+
+/// Rewinds into the second of three blocks. The messages 3, 15, 16 and 30 are unfinished.
+fn rewound(protocol: u32, rewind_keeps_backlog: bool) -> Shard {
+    let mut shard = filled(KEEPING, 39);
+    shard.protocol = protocol;
+    for (first, last) in [(0, 2), (4, 14), (17, 29), (31, 38)] {
+        shard.apply(finish(first, last));
+    }
+    let plan = PartitionPlan {
+        rewinds: 1,
+        rewound_to_ms: 20,
+        rewind_keeps_backlog,
+        ..KEEPING
+    };
+    shard.apply(sync(2, &[plan]));
+    shard.restart();
+    shard
+}
+
+#[test]
+fn a_rewind_keeps_the_earlier_backlog() {
+    // The leader may not have heard of the protocol yet.
+    for protocol in [HARMLESS_REWINDS - 1, HARMLESS_REWINDS] {
+        let shard = rewound(protocol, true);
+        assert_eq!(
+            after_rewind(&shard, None),
+            Vec::from_iter([3, 15, 16].into_iter().chain(20..39))
+        );
+        assert_eq!(
+            after_rewind(&shard, Some(BeforeRewind::Finished)),
+            [13, 14, 17, 18, 19]
+        );
+        assert_eq!(facts(&shard).dropped_total, 0);
+    }
+}
+
+#[test]
+fn a_rewind_counts_the_messages_that_it_skips() {
+    let mut shard = rewound(HARMLESS_REWINDS, false);
+    assert_eq!(after_rewind(&shard, None), Vec::from_iter(20..39));
+    assert_eq!(after_rewind(&shard, Some(BeforeRewind::Skipped)), [15, 16]);
+    let settle = Settle {
+        skipped: vec![SequenceRange { first: 15, last: 16 }],
+        ..Settle::default()
+    };
+    shard.apply(Action::Settle(settle).command(STREAM, 1, None).command.unwrap());
+    assert_eq!(facts(&shard).dropped_total, 3);
+}
+
+#[test]
+fn an_old_rewind_skips_without_a_count() {
+    let shard = rewound(0, false);
+    assert_eq!(
+        after_rewind(&shard, Some(BeforeRewind::Finished)),
+        Vec::from_iter(13..20)
+    );
+    assert_eq!(facts(&shard).dropped_total, 0);
 }
 
 #[test]

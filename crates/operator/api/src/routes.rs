@@ -310,8 +310,8 @@ calls::routes! {
 
     /// Moves a group's position to a time.
     ///
-    /// The group gets all stored messages from that time on again, and skips all earlier ones, also
-    /// unfinished ones. Going back needs `keep_for_seconds`. `now` skips the backlog of any group.
+    /// The group gets all stored messages from that time on again, which needs `keep_for_seconds`.
+    /// Earlier ones that it has not finished keep waiting. `now` skips the backlog of any group.
     rewind_group: post "/api/v1/streams/rewind", Tenants, body(Rewind) => 200 Rewound, 404, 409;
 
     /// The dead letters of a group, sorted by the two numbers of their ids.

@@ -196,8 +196,12 @@ pub struct StreamDeclaration {
 pub struct Rewind {
     /// The group's complete `$share/NAME/FILTER`.
     pub name: String,
-    /// A time in RFC 3339, a duration ago such as `2h30m`, or `now`.
+    /// A time in RFC 3339, a duration ago such as `2h30m`, or `now` to skip the backlog.
     pub to: String,
+    /// Also skips the unfinished messages from before that time. False by default, except with `now`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub skip_earlier: Option<bool>,
 }
 
 /// Result of a rewind.
@@ -205,8 +209,8 @@ pub struct Rewind {
 pub struct Rewound {
     /// The group's position, in milliseconds since the Unix epoch.
     pub to_ms: u64,
-    /// The backlog that a rewind to `now` has skipped, counted just before it. `None` for an
-    /// earlier time, or if a partition did not answer.
+    /// The number of unfinished messages that it has skipped. With `now`, they are counted just before.
+    /// `None` with `skip_earlier` and an earlier time, or if a partition did not answer.
     #[schema(required)]
     pub skipped: Option<u64>,
 }

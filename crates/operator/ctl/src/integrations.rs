@@ -33,15 +33,13 @@ pub(crate) enum IntegrationsCommand {
     Pause(IntegrationName),
     /// Deliver again.
     Resume(IntegrationName),
-    /// Move an integration to a time. Its target gets the messages from then on again, and none of
-    /// the earlier ones. Going back needs `keep_for` in its section.
+    /// Send the messages from a time on again, which needs `keep_for` in its section. Or skip the
+    /// backlog.
     Rewind {
         #[command(flatten)]
         integration: IntegrationName,
-        /// A time such as `2026-03-01T08:00:00Z`, a duration ago such as `2h`, or `now` to skip the
-        /// backlog.
-        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-        to: String,
+        #[command(flatten)]
+        flags: shares::RewindFlags,
     },
     /// Make a dead letter of the message that is being retried, so that the later ones of its
     /// publisher go on. `show` names the message.
@@ -116,7 +114,9 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyho
         }
         IntegrationsCommand::Pause(one) => ctl.change(routes::pause_integration(&one.request())),
         IntegrationsCommand::Resume(one) => ctl.change(routes::resume_integration(&one.request())),
-        IntegrationsCommand::Rewind { integration, to } => shares::rewind(ctl, &integration.group(), to),
+        IntegrationsCommand::Rewind { integration, flags } => {
+            shares::rewind(ctl, &integration.group(), flags)
+        }
         IntegrationsCommand::Skip { integration, id } => skip(ctl, &integration.name, id.clone()),
         IntegrationsCommand::Try {
             integration,

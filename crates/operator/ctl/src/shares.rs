@@ -58,15 +58,13 @@ pub(crate) enum SharesCommand {
     /// Delete a group with its backlog and dead letters. This cannot be undone. If it has
     /// persistent members, it starts again, empty and undeclared.
     Delete(GroupName),
-    /// Move a group to a time. It gets the messages from then on again, and skips all earlier ones,
-    /// also unfinished ones. Going back needs `declare --keep-for`.
+    /// Let a group get its messages from a time on again, which needs `declare --keep-for`. Or skip
+    /// its backlog.
     Rewind {
         #[command(flatten)]
         group: GroupName,
-        /// A time such as `2026-03-01T08:00:00Z`, a duration ago such as `2h`, or `now` to skip the
-        /// backlog.
-        #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-        to: String,
+        #[command(flatten)]
+        flags: RewindFlags,
     },
     /// List, show, requeue and discard the messages that a member has refused, or that have failed too often.
     DeadLetters {
@@ -102,7 +100,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, SharesCommand>) -> any
             streams::declare(ctl, &declaration)
         }
         SharesCommand::Delete(group) => streams::delete(ctl, &group.name),
-        SharesCommand::Rewind { group, to } => rewind(ctl, &group.name, to),
+        SharesCommand::Rewind { group, flags } => rewind(ctl, &group.name, flags),
         SharesCommand::DeadLetters { command } => dead_letters::run(ctl, command),
     }
 }
@@ -188,20 +186,37 @@ fn members(ctl: &Ctl<'_>, group: &StreamView) -> anyhow::Result<String> {
     ))
 }
 
-pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, to: &str) -> anyhow::Result<ExitCode> {
-    let (name, to) = (name.to_owned(), to.to_owned());
-    let reply = ctl.ask_json(routes::rewind_group(&Rewind { name, to }))?;
+#[derive(Debug, clap::Args)]
+pub(crate) struct RewindFlags {
+    /// A time such as `2026-03-01T08:00:00Z`, a duration ago such as `2h`, or `now` to skip the
+    /// backlog.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    to: String,
+    /// Also skip the unfinished messages from before that time.
+    #[arg(long)]
+    skip_earlier: bool,
+}
+
+pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, flags: &RewindFlags) -> anyhow::Result<ExitCode> {
+    let request = Rewind {
+        name: name.to_owned(),
+        to: flags.to.clone(),
+        // A node of 0.7.0 refuses the field. Without it, it would skip messages unasked.
+        skip_earlier: (flags.to.trim() != "now").then_some(flags.skip_earlier),
+    };
+    let reply = ctl.ask_json(routes::rewind_group(&request))?;
     if ctl.is_json() {
         return ctl.write_json(&reply.json).map(success);
     }
     let rewound = reply.typed()?;
     let time = timestamp(rewound.to_ms);
     let skipped = match rewound.skipped {
+        Some(0) => "nothing".to_owned(),
         Some(count) => format!("a backlog of {count} messages"),
         None => "any unfinished messages before that time".to_owned(),
     };
     ctl.write(&format!(
-        "the group continues with the messages from {time} on\nskipped: {skipped}\n"
+        "the group gets the messages from {time} on\nskipped: {skipped}\n"
     ))
     .map(success)
 }

@@ -31,6 +31,30 @@ async fn rewound_group_gets_the_messages_from_that_time_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_skips_waiting_messages_only_on_request() {
+    let broker = start();
+    let (mqtt, admin) = (broker.mqtt_addr(), broker.admin_addr());
+    ctl(&broker, "shares declare GROUP --keep-for 1h");
+    let waiting_for_two_seconds = async |payload| {
+        publish(mqtt, &[payload]).await;
+        let is_old =
+            async || ctl_json(&broker, "shares show GROUP")["oldest_age_seconds"].as_u64() >= Some(2);
+        wait_for(is_old, LIMIT).await.unwrap();
+    };
+    waiting_for_two_seconds("stale").await;
+    ctl(&broker, "shares rewind GROUP --to 1s --skip-earlier");
+    wait_until(admin, GROUP, json!({"backlog": 0, "dropped_total": 1})).await;
+
+    waiting_for_two_seconds("due").await;
+    for to in ["1s", "0s"] {
+        let printed = ctl(&broker, &format!("shares rewind GROUP --to {to}"));
+        assert!(printed.contains("skipped: nothing"), "{printed}");
+    }
+    let mut worker = subscriber(mqtt, "worker", GROUP).await;
+    assert_eq!(receive(&mut worker, 1).await, ["due"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn group_without_history_can_only_skip_its_backlog() {
     let broker = start();
     ctl(&broker, "shares declare GROUP");

@@ -365,7 +365,8 @@ fn advanced(mut stream: Stream, advance: AdvanceGrowth) -> Result<Stream, &'stat
 }
 
 fn rewound(mut stream: Stream, rewind: &RewindGroup) -> Result<Stream, &'static str> {
-    let is_repeated = (rewind.rewinds, rewind.to_ms) == (stream.rewinds, stream.rewound_to_ms);
+    let last = (stream.rewinds, stream.rewound_to_ms, stream.rewind_keeps_backlog);
+    let is_repeated = (rewind.rewinds, rewind.to_ms, rewind.keeps_backlog) == last;
     if !stream.is_group() {
         return Err("only a group can be rewound: readers of a stream choose their own start");
     }
@@ -374,5 +375,6 @@ fn rewound(mut stream: Stream, rewind: &RewindGroup) -> Result<Stream, &'static 
     }
     stream.rewinds = rewind.rewinds;
     stream.rewound_to_ms = rewind.to_ms;
+    stream.rewind_keeps_backlog = rewind.keeps_backlog;
     Ok(stream)
 }

@@ -171,13 +171,15 @@ pub enum StreamDrop {
     Declined,
     /// The group has ended, or was deleted.
     Ended,
+    /// An operator has skipped the messages with a rewind.
+    Skipped,
 }
 
 impl StreamDrop {
-    /// The matching reason for dropped deliveries, or `None` if no receiver was owed the messages.
+    /// The matching reason for dropped deliveries, or `None` if no receiver is owed the messages.
     pub(super) fn of_delivery(self) -> Option<DropReason> {
         match self {
-            Self::History(_) => None,
+            Self::History(_) | Self::Skipped => None,
             Self::Backlog(_) | Self::Refused(_) | Self::DeadLetters => Some(DropReason::QueueFull),
             Self::Expired => Some(DropReason::Expired),
             Self::Declined => Some(DropReason::Declined),

@@ -72,7 +72,7 @@ pub use footprint::{Footprint, Item};
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
-pub use partition::{Block, DeadLetters, Partition};
+pub use partition::{BeforeRewind, Block, DeadLetters, Partition};
 pub use receipts::Receipt;
 pub use surplus::{QueueLengths, REFERENCE_BYTES, Surplus, WorkLimit};
 pub use tenant_key::TenantKey;
@@ -260,7 +260,7 @@ impl ShardState {
             Command::QueueRetained(queue) => self.queue_retained(context, queue, effects),
             Command::TrackRetained(track) => self.track_retained(track),
             Command::Partition(command) => self.change_partition(context, command, effects),
-            Command::SyncPartitions(sync) => self.sync_partitions(&sync, effects),
+            Command::SyncPartitions(sync) => self.sync_partitions(context, &sync, effects),
             Command::TrackStream(track) => self.track_stream(track),
             Command::SetTimer(set) => self.set_timer(context, set, effects),
             Command::CancelTimers(cancel) => self.cancel_timers(&cancel, effects),

@@ -13,6 +13,7 @@ mod checkpoint;
 mod commands;
 mod dead_letters;
 mod old_data;
+mod rewind;
 mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use cluster_proto::{Attempt, PartitionFacts, PartitionPlan, Publication, SizeLim
 
 pub use blocks::Block;
 pub use dead_letters::DeadLetters;
+pub use rewind::BeforeRewind;
 
 use super::messages::{MessageId, Messages, size_of};
 use super::{DropReceiver, Effect, ShardState, StreamDrop};
@@ -51,8 +53,10 @@ pub struct Partition {
     /// Unfinished messages that a member has left without an acknowledgement.
     attempts: BTreeMap<u64, Attempt>,
     dead_letters: DeadLetters,
-    /// The end of the block at which the last rewind began. See `skips`.
+    /// The end of the block at which the last rewind began. See `rewind`.
     skips_before: u64,
+    /// The offsets below `skips_before` that were unfinished at that rewind.
+    waited: Offsets,
     /// The time until which new messages are refused, because of `refusing_limit`.
     refuses_until_ms: u64,
     refusing_limit: SizeLimit,
@@ -113,12 +117,6 @@ impl Partition {
     /// The last attempt to deliver an unfinished message.
     pub fn attempt(&self, offset: u64) -> Option<&Attempt> {
         self.attempts.get(&offset)
-    }
-
-    /// Whether a message is older than the time that the group was rewound to. A rewind reopens
-    /// whole blocks, so the leader finishes such messages without delivering them.
-    pub fn skips(&self, offset: u64, stored_at_ms: u64) -> bool {
-        offset < self.skips_before && stored_at_ms < self.plan.rewound_to_ms
     }
 
     /// The blocks that have messages from this offset on.

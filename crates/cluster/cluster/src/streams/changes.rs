@@ -107,14 +107,24 @@ impl Streams {
         }
     }
 
-    /// Makes a group's stored messages unfinished from a time on, and the earlier ones finished.
+    /// Makes a group's stored messages unfinished from a time on. Unless it `keeps_backlog`, the
+    /// earlier ones are skipped.
     ///
     /// # Errors
     /// No group has this name, or the change was not confirmed.
-    pub async fn rewind(&self, name: &str, to_ms: u64) -> Result<(), StreamError> {
+    pub async fn rewind(&self, name: &str, to_ms: u64, keeps_backlog: bool) -> Result<(), StreamError> {
+        if keeps_backlog && !self.meta.uses_protocol(cluster_state::protocol::HARMLESS_REWINDS) {
+            let reason = "until all nodes run version 0.8.0, a rewind skips all earlier messages: finish the \
+                          upgrade, or pass `--skip-earlier` (`skip_earlier`)";
+            return Err(StreamError::Conflict(reason.to_owned()));
+        }
         let rewinds = self.find(name).ok_or(StreamError::NotFound)?.rewinds + 1;
-        self.change(name, Change::Rewind(RewindGroup { to_ms, rewinds }))
-            .await?;
+        let rewind = RewindGroup {
+            to_ms,
+            rewinds,
+            keeps_backlog,
+        };
+        self.change(name, Change::Rewind(rewind)).await?;
         self.sync_shards_of(name).await.map(drop)
     }
 

@@ -148,6 +148,7 @@ fn limit_of(reason: StreamDrop) -> &'static str {
         StreamDrop::Expired => "message_expiry",
         StreamDrop::Declined => "declined",
         StreamDrop::Ended => "group_ended",
+        StreamDrop::Skipped => "skipped",
     }
 }
 

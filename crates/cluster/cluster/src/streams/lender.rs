@@ -24,7 +24,7 @@ use cluster_proto::{
     partition_command::Action,
 };
 use cluster_state::placement::key_of;
-use cluster_state::{Offsets, Partition};
+use cluster_state::{BeforeRewind, Offsets, Partition};
 use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
@@ -100,7 +100,8 @@ pub(super) struct Lender {
 /// Messages that no member gets, and that the partition has not been told of yet.
 #[derive(Default)]
 struct Undeliverable {
-    /// Messages from before the time to which the group was rewound.
+    /// Finished messages that a rewind has reopened with their block.
+    finished: Offsets,
     skipped: Offsets,
     expired: Offsets,
 }
@@ -404,10 +405,10 @@ impl Lender {
                 if partition.finished().contains(*offset) {
                     continue;
                 }
-                if partition.skips(*offset, record.stored_at_ms) {
-                    self.undeliverable.skipped.add(*offset);
-                } else {
-                    unfinished.push((*offset, record));
+                match partition.before_rewind(*offset, record.stored_at_ms) {
+                    Some(BeforeRewind::Finished) => self.undeliverable.finished.add(*offset),
+                    Some(BeforeRewind::Skipped) => self.undeliverable.skipped.add(*offset),
+                    None => unfinished.push((*offset, record)),
                 }
             }
             self.ledger.add(unfinished.into_iter(), page.next.max(from));
@@ -475,10 +476,15 @@ impl Lender {
     /// Tells the partition of skipped and expired messages. The command is not repeated: if it is
     /// lost, the next lender finds the same messages.
     fn propose_undeliverable(&mut self) {
-        let Undeliverable { skipped, expired } = std::mem::take(&mut self.undeliverable);
-        if !skipped.is_empty() || !expired.is_empty() {
+        let Undeliverable {
+            finished,
+            skipped,
+            expired,
+        } = std::mem::take(&mut self.undeliverable);
+        if !finished.is_empty() || !skipped.is_empty() || !expired.is_empty() {
             let settle = Settle {
-                finished: skipped.encode(),
+                finished: finished.encode(),
+                skipped: skipped.encode(),
                 expired: expired.encode(),
                 ..Settle::default()
             };

@@ -57,8 +57,8 @@ export function rewind(name, shownName = name) {
   return dialog({
     title: `Rewind ${shownName}`,
     text: prose(
-      'The messages from this time on are delivered again. Earlier ones are skipped, even if they ' +
-        'were never delivered. Going back needs `keep_for`.',
+      'The messages from this time on are delivered again, which needs `keep_for`. Earlier ones that ' +
+        'are still waiting stay in the backlog.',
     ),
     content: field('Time', 'w6', input('to', { required: true }), prose(help)),
     verb: 'Rewind',

@@ -109,6 +109,7 @@ impl Partition {
             finished: self.finished.encode(),
             attempts: self.attempts.values().copied().collect(),
             skips_before: self.skips_before,
+            waited: self.waited.encode(),
             refuses_until_ms: self.refuses_until_ms,
             drops_dead_letters_until_ms: self.drops_dead_letters_until_ms,
             requeued_until: self.requeued_until,
@@ -136,6 +137,7 @@ impl Partition {
                 .map(|attempt| (attempt.offset, *attempt))
                 .collect(),
             skips_before: record.skips_before,
+            waited: Offsets::decode(&record.waited),
             refuses_until_ms: record.refuses_until_ms,
             drops_dead_letters_until_ms: record.drops_dead_letters_until_ms,
             requeued_until: record.requeued_until,

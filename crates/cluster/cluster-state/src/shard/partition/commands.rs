@@ -56,6 +56,7 @@ fn unplanned(stream: u64) -> Partition {
 impl ShardState {
     pub(in crate::shard) fn sync_partitions(
         &mut self,
+        context: &ApplyContext,
         command: &SyncPartitions,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
@@ -81,7 +82,7 @@ impl ShardState {
                 .entry(plan.stream)
                 .or_insert_with(|| unplanned(plan.stream));
             if partition.plan != *plan || partition.end() == 0 {
-                partition.apply_plan(*plan, store);
+                partition.apply_plan(*plan, context.protocol, store);
                 partition.is_dirty = true;
                 partitions.touched.insert(plan.stream);
             }
@@ -253,14 +254,15 @@ impl Partition {
     }
 
     fn settle(&mut self, settle: Settle, store: &mut Store<'_>) -> ShardResponse {
-        let [finished, expired, declined] =
-            [settle.finished, settle.expired, settle.declined].map(|ranges| {
+        let [finished, expired, declined, skipped] =
+            [settle.finished, settle.expired, settle.declined, settle.skipped].map(|ranges| {
                 let offsets = Offsets::decode(&ranges);
                 offsets.ranges().map(|range| self.finish(range, store)).sum()
             });
         self.finished_total += finished;
         self.count_dropped(StreamDrop::Expired, expired, store);
         self.count_dropped(StreamDrop::Declined, declined, store);
+        self.count_dropped(StreamDrop::Skipped, skipped, store);
         for mut attempt in settle.attempts {
             if attempt.offset < self.end() && !self.finished.contains(attempt.offset) {
                 let known = self.attempts.entry(attempt.offset).or_default();

@@ -8,7 +8,6 @@
 use cluster_proto::{PartitionPlan, SizeLimit, Trim, TrimClass, TrimOrder, TrimSlice};
 
 use super::{Block, Partition, Store};
-use crate::Offsets;
 use crate::shard::StreamDrop;
 
 /// Maximum number of blocks that one `Trim` deletes, so that it takes a few milliseconds.
@@ -163,28 +162,14 @@ impl Partition {
         }
     }
 
-    pub(super) fn apply_plan(&mut self, plan: PartitionPlan, store: &mut Store<'_>) {
+    pub(super) fn apply_plan(&mut self, plan: PartitionPlan, protocol: u32, store: &mut Store<'_>) {
         let is_rewound = std::mem::replace(&mut self.plan, plan).rewinds != plan.rewinds;
         if is_rewound {
-            self.rewind(plan.rewound_to_ms);
+            self.rewind(protocol, store);
         }
         if !plan.keeps_finished {
             for range in self.finished.ranges().collect::<Vec<_>>() {
                 self.release_finished(range, store);
-            }
-        }
-    }
-
-    /// Rewinds the group: all blocks from the first one that reaches `to_ms` become backlog again.
-    fn rewind(&mut self, to_ms: u64) {
-        self.finished = Offsets::default();
-        self.skips_before = 0;
-        self.finished.insert(0..self.end());
-        self.attempts.clear();
-        for block in self.blocks.from(0).skip_while(|block| block.last_ms < to_ms) {
-            self.finished.remove(block.first..block.end());
-            if self.skips_before == 0 {
-                self.skips_before = block.end();
             }
         }
     }

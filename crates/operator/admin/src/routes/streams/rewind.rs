@@ -25,7 +25,8 @@ pub(crate) async fn rewind_group(
     let ago_ms = millis_ago(&request.to, wall_ms).map_err(AdminError::Invalid)?;
     let group = find_group(&operator, &scope, &request.name)?;
     let name = &group.name;
-    if ago_ms > 0 && group.keep_for_ms == 0 {
+    let skips = request.skip_earlier.unwrap_or(request.to.trim() == "now");
+    if !skips && group.keep_for_ms == 0 {
         let step = match group.integration() {
             Some(_) => "Set `keep_for` in its section",
             None => "Declare it with `--keep-for` (`keep_for_seconds`)",
@@ -41,12 +42,16 @@ pub(crate) async fn rewind_group(
         0 => operator.now_ms() + 1,
         _ => operator.cluster().clock().start_of(Date::from_unix_ms(to_ms)),
     };
-    let skipped = if ago_ms == 0 {
-        backlog_of(&operator, group.id).await
-    } else {
-        None
+    let skipped = match (skips, ago_ms) {
+        (false, _) => Some(0),
+        (true, 0) => backlog_of(&operator, group.id).await,
+        (true, _) => None,
     };
-    let rewound = operator.cluster().streams().rewind(name, position_ms).await;
+    let rewound = operator
+        .cluster()
+        .streams()
+        .rewind(name, position_ms, !skips)
+        .await;
     rewound.map_err(|error| failure(name, &error))?;
     info!(target: "audit", event = "group rewound", name = ?name, to_ms, skipped);
     Ok(Json(Rewound { to_ms, skipped }))
