@@ -129,10 +129,12 @@ fn alert_rules_and_dashboard_use_only_existing_metrics() -> Result<()> {
             // A histogram has several series.
             let parts = ["_bucket", "_count", "_sum"].into_iter();
             let metric = parts.fold(metric, |metric, part| metric.strip_suffix(part).unwrap_or(metric));
-            // The metrics of tenants get their prefix when they are written.
-            let metric = metric.strip_prefix("flotilla_tenant_").unwrap_or(metric);
+            // Most metrics of tenants get their prefix when they are written.
+            let short = metric.strip_prefix("flotilla_tenant_").unwrap_or(metric);
             ensure!(
-                source.contains(&format!("\"{metric}\"")),
+                [metric, short]
+                    .iter()
+                    .any(|name| source.contains(&format!("\"{name}\""))),
                 "{file}: there is no metric {metric}"
             );
         }
