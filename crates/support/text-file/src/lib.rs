@@ -20,16 +20,17 @@ pub use staged::{NewFileMode, StagedFile, SyncedFile};
 /// Maximum size of a file in bytes.
 pub const BYTES_MAX: u64 = 256 << 20;
 
-/// A file that cannot be read as text.
+/// A file that cannot be read as text. The message includes the cause, so a chain of errors must not
+/// repeat it: no field is named `source`.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The file cannot be opened or read.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {cause}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
         /// The operating system's error.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The path is a directory, a pipe or a device.
     #[error("{} is not a regular file", path.display())]
@@ -44,12 +45,12 @@ pub enum FileError {
         path: PathBuf,
     },
     /// The text has another encoding.
-    #[error("{}, {source}", path.display())]
+    #[error("{}, {cause}", path.display())]
     Encoding {
         /// The file.
         path: PathBuf,
         /// The line.
-        source: EncodingError,
+        cause: EncodingError,
     },
 }
 
@@ -70,9 +71,9 @@ pub struct EncodingError {
 /// The file cannot be opened, is too large, or has another encoding.
 pub fn read(path: &Path) -> Result<String, FileError> {
     let bytes = read_to_end(path)?;
-    decode(&bytes).map_err(|source| FileError::Encoding {
+    decode(&bytes).map_err(|cause| FileError::Encoding {
         path: path.to_path_buf(),
-        source,
+        cause,
     })
 }
 
@@ -100,14 +101,14 @@ fn ensure_regular(path: &Path) -> Result<(), FileError> {
     match std::fs::metadata(&path) {
         Ok(metadata) if metadata.is_file() => Ok(()),
         Ok(_) => Err(FileError::NotRegular { path }),
-        Err(source) => Err(FileError::Io { path, source }),
+        Err(cause) => Err(FileError::Io { path, cause }),
     }
 }
 
 fn read_to_end(path: &Path) -> Result<Vec<u8>, FileError> {
-    let failed = |source| FileError::Io {
+    let failed = |cause| FileError::Io {
         path: path.to_path_buf(),
-        source,
+        cause,
     };
     let file = File::open(path).map_err(failed)?;
     let bytes = read_at_most(file, BYTES_MAX).map_err(failed)?;
@@ -223,5 +224,20 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let refused = read_regular(folder.path()).unwrap_err();
         assert!(matches!(refused, FileError::NotRegular { .. }), "{refused}");
+    }
+
+    #[test]
+    fn an_error_states_its_cause_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let latin = folder.path().join("latin");
+        std::fs::write(&latin, b"h\xe4fen").unwrap();
+        for (path, cause) in [
+            (latin, "not UTF-8"),
+            (folder.path().join("missing"), "No such file"),
+        ] {
+            let error = read(&path).unwrap_err();
+            assert!(error.to_string().contains(cause), "{error}");
+            assert!(std::error::Error::source(&error).is_none(), "{error}");
+        }
     }
 }
