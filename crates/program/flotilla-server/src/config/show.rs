@@ -285,8 +285,8 @@ deliveries_max = 5
 ```
 
 The node declares each [block](#streams) in the cluster, as `flotilla ctl streams declare` and
-`flotilla ctl shares declare` do. It does so in the background: when it is ready, and after each
-reload. Messages that arrive before the first declaration are not stored.
+`flotilla ctl shares declare` do. At its start, it is ready only afterwards, so a stream misses no
+acknowledged message. After a reload, it declares them in the background.
 `flotilla_config_streams_undeclared` is 0 when all blocks are declared.
 
 | situation | effect |
