@@ -115,11 +115,6 @@ impl Shards {
         }
     }
 
-    /// Whether the cluster uses this version of the protocol, or a later one.
-    pub fn uses_protocol(&self, version: u32) -> bool {
-        self.protocol() >= version
-    }
-
     /// The version of the protocol in use. Once that is this node's latest, it takes no lock.
     fn protocol(&self) -> u32 {
         if self.protocol.load(Ordering::Relaxed) < self.local.config.protocol {
