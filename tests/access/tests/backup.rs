@@ -131,7 +131,7 @@ fn proxy(
             let (head, body) = read_request(&client)?;
             if let Some((status, text)) = answer(&head[0]) {
                 let length = text.len();
-                // Without `no-store`, `ctl` would notice that the answer is not a node's.
+                // `ctl` recognizes a node's answer by `no-store`.
                 write!(
                     client,
                     "HTTP/1.1 {status} Proxy\r\ncache-control: no-store\r\ncontent-length: {length}\r\n\r\n{text}"

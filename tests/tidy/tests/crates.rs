@@ -84,7 +84,7 @@ fn crates_may_use_only_crates_in_rows_above() {
     }
 }
 
-/// So the order of the rows holds for the folders, too.
+/// This makes the folders layers: crates use only the rows above their own.
 #[test]
 fn the_rows_of_a_folder_stand_together() {
     let mut groups: Vec<String> = table().unwrap().into_iter().map(|row| row.group).collect();

@@ -96,7 +96,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         !status.awaits_restore,
         "nothing was saved: the cluster waits for a restore, so it may lack data"
     );
-    // Without an id, the header would name only the parts that another broker can have.
+    // A backup without a cluster id would count as an import, and lack users, rules and timers.
     ensure!(
         !status.cluster_id.is_empty(),
         "nothing was saved: the node is starting or stopping"

@@ -1,6 +1,6 @@
 //! Explains to operators that an upgraded node does not serve because a peer runs too old a version.
 //!
-//! Such nodes refuse each other's calls, but answer greetings.
+//! The two nodes refuse each other's calls, but still answer greetings.
 
 use std::collections::BTreeMap;
 
