@@ -329,6 +329,9 @@ pub struct ReplicaSize {
     pub shard: u32,
     #[prost(message, optional, tag = "2")]
     pub size: ::core::option::Option<Size>,
+    /// One of its queues has nearly outgrown the `QueueRoom`.
+    #[prost(bool, tag = "3")]
+    pub has_full_queue: bool,
 }
 /// The knowledge of the meta group's leader about room.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -342,6 +345,9 @@ pub struct ClusterRoom {
     /// The room that the nodes lack for the copies that shards are missing.
     #[prost(message, optional, tag = "3")]
     pub missing: ::core::option::Option<Size>,
+    /// The ids of the backlogs that refuse new messages.
+    #[prost(uint64, repeated, tag = "4")]
+    pub refusing_streams: ::prost::alloc::vec::Vec<u64>,
 }
 /// The limit for all queues of a shard's absent sessions while room is tight. It is divided
 /// equally among the tenants, and then among a tenant's absent sessions that have messages.
@@ -353,6 +359,25 @@ pub struct FairShare {
     pub messages: u64,
     #[prost(bool, tag = "3")]
     pub has_tenants: bool,
+}
+/// The room for queues beyond the limits that their sessions have stored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueRoom {
+    /// Whether a queue may grow beyond its limit of messages, and of bytes. The operator's limits are
+    /// final.
+    #[prost(bool, tag = "1")]
+    pub messages_grow: bool,
+    #[prost(bool, tag = "2")]
+    pub bytes_grow: bool,
+    /// The room that remains until it is tight. A queue grows while it holds less.
+    #[prost(message, optional, tag = "3")]
+    pub left: ::core::option::Option<Size>,
+    /// The hashes of the tenants whose long queues together hold more than that.
+    #[prost(fixed32, repeated, tag = "4")]
+    pub full_tenants: ::prost::alloc::vec::Vec<u32>,
+    /// Backlogs at their budget refuse messages, and none that was acknowledged is dropped.
+    #[prost(bool, tag = "5")]
+    pub keeps_backlogs: bool,
 }
 /// The disk or the memory of a node, for operators.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -367,10 +392,13 @@ pub struct RoomOutlook {
     pub left_s: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "4")]
     pub uses: ::prost::alloc::vec::Vec<RoomUse>,
-    /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system`, or a
-    /// configuration key.
+    /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system`,
+    /// `queue`, or a configuration key.
     #[prost(string, tag = "5")]
     pub limit: ::prost::alloc::string::String,
+    /// The session, tenant or group that fills the room, if the limit is that of a queue or of backlogs.
+    #[prost(string, tag = "6")]
+    pub receiver: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `RoomOutlook`.
 pub mod room_outlook {
@@ -1557,6 +1585,9 @@ pub struct ShardEntry {
     /// applied. Absent in entries from before protocol 10.
     #[prost(uint32, tag = "5")]
     pub protocol: u32,
+    /// Added by the leader since protocol 10. It holds until another entry has one.
+    #[prost(message, optional, tag = "6")]
+    pub queue_room: ::core::option::Option<QueueRoom>,
 }
 /// Identifies an entry among those that a node proposed for a shard, so that a repeated proposal is
 /// applied once.
@@ -2049,8 +2080,8 @@ pub struct Append {
     /// The `waiting` receipts of the receivers also depend on time. Since protocol 6.
     #[prost(bool, tag = "11")]
     pub times_waiting: bool,
-    /// A tracked message without a receiver here is reported as dropped. If all receivers are above
-    /// their `fair_share`, the message is refused, and leaves no trace.
+    /// A tracked message without a receiver here is reported as dropped. Before protocol 10, it also
+    /// meant `IF_UNTAKEN_RETURN`.
     #[prost(bool, tag = "12")]
     pub is_only_destination: bool,
     /// A session gets one delivery for each subscription identifier. Only the last is tracked.
@@ -2061,13 +2092,15 @@ pub struct Append {
     /// Absent sessions above their share do not get the message.
     #[prost(message, optional, boxed, tag = "15")]
     pub fair_share: ::core::option::Option<::prost::alloc::boxed::Box<FairShare>>,
-    /// The publisher keeps the message if no queue takes it. At its only destination, such a refusal
-    /// is no drop, and has no receipt.
+    /// The message is returned even if the operator's limits have filled the queues.
     #[prost(bool, tag = "16")]
     pub is_returnable: bool,
     /// The hash of the id of a command that may be repeated.
     #[prost(fixed64, optional, tag = "17")]
     pub repeatable_command: ::core::option::Option<u64>,
+    /// Since protocol 10.
+    #[prost(enumeration = "IfUntaken", tag = "18")]
+    pub if_untaken: i32,
 }
 /// Stores a message that later commands name by its digest, so that the log and the disk have it
 /// once for all sessions. The shard keeps it for some minutes, or while a queue refers to it.
@@ -2144,6 +2177,10 @@ pub struct Acknowledge {
     /// The outcome of each range. Empty: all are delivered. It matters only for tracked deliveries.
     #[prost(enumeration = "ReceiptKind", repeated, tag = "4")]
     pub outcomes: ::prost::alloc::vec::Vec<i32>,
+    /// Whether the connection holds back messages that the access rules deny. Absent: no change. Since
+    /// protocol 10.
+    #[prost(bool, optional, tag = "5")]
+    pub holds_denied: ::core::option::Option<bool>,
 }
 /// Records PUBRECs. Once committed, the PUBREL may be sent and the PUBLISH is never sent again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2350,7 +2387,10 @@ pub struct RestoreLimits {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardResponse {
-    #[prost(oneof = "shard_response::Response", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(
+        oneof = "shard_response::Response",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+    )]
     pub response: ::core::option::Option<shard_response::Response>,
 }
 /// Nested message and enum types in `ShardResponse`.
@@ -2379,6 +2419,64 @@ pub mod shard_response {
         Assigned(super::Assignments),
         #[prost(message, tag = "10")]
         Cancellations(super::Cancellations),
+        #[prost(message, tag = "11")]
+        Returned(super::Returned),
+    }
+}
+/// The answer to an `Append` that no queue had room for. Nothing has changed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Returned {
+    #[prost(enumeration = "returned::Receivers", tag = "1")]
+    pub receivers: i32,
+    /// The operator's limits have filled all the queues.
+    #[prost(bool, tag = "2")]
+    pub are_at_limit: bool,
+    /// The command, so that its proposer need not keep a copy of each message.
+    #[prost(message, optional, boxed, tag = "3")]
+    pub append: ::core::option::Option<::prost::alloc::boxed::Box<Append>>,
+}
+/// Nested message and enum types in `Returned`.
+pub mod returned {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Receivers {
+        /// At least one is connected.
+        Connected = 0,
+        Absent = 1,
+        /// All have been away for over seven days.
+        Forgotten = 2,
+    }
+    impl Receivers {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Connected => "CONNECTED",
+                Self::Absent => "ABSENT",
+                Self::Forgotten => "FORGOTTEN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CONNECTED" => Some(Self::Connected),
+                "ABSENT" => Some(Self::Absent),
+                "FORGOTTEN" => Some(Self::Forgotten),
+                _ => None,
+            }
+        }
     }
 }
 /// The session is over, and a part of what it held was released: repeat the command.
@@ -2408,18 +2506,12 @@ pub struct Connected {
     pub previous: ::core::option::Option<Owner>,
     #[prost(message, repeated, tag = "4")]
     pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
-    /// All deliveries below this number are acknowledged.
+    /// All deliveries below this number are acknowledged, and their gaps are announced.
     #[prost(uint64, tag = "5")]
     pub first_sequence: u64,
     /// The sequence number of the next appended message.
     #[prost(uint64, tag = "6")]
     pub next_sequence: u64,
-    /// Deliveries above `first_sequence` that are complete, and those with a PUBREC (PUBREL
-    /// outstanding).
-    #[prost(message, repeated, tag = "7")]
-    pub acknowledged: ::prost::alloc::vec::Vec<SequenceRange>,
-    #[prost(uint64, repeated, tag = "8")]
-    pub received: ::prost::alloc::vec::Vec<u64>,
     /// Packet ids of QoS 2 messages from the client that await their PUBREL.
     #[prost(uint32, repeated, tag = "9")]
     pub inbound_packet_ids: ::prost::alloc::vec::Vec<u32>,
@@ -2445,6 +2537,9 @@ pub struct Connected {
     /// All nodes route by all subscriptions, so a repeated SUBSCRIBE has nothing to announce.
     #[prost(bool, tag = "16")]
     pub is_announced: bool,
+    /// As in `SessionRecord`.
+    #[prost(uint64, optional, tag = "17")]
+    pub denied_since_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subscribed {
@@ -2474,9 +2569,10 @@ pub struct Appended {
     /// Deliveries that a full queue has dropped: new ones, or older ones that made room for them.
     #[prost(uint32, tag = "2")]
     pub dropped: u32,
-    /// Sessions that were left out because of `Append.fair_share`.
+    /// Messages that a backlog has refused for lack of room. Before protocol 10, the sessions that
+    /// were left out because of `Append.fair_share`.
     #[prost(uint32, tag = "3")]
-    pub above_share: u32,
+    pub without_room: u32,
     /// With `Append.is_returnable`: no session has taken the message, and none of them is connected.
     #[prost(bool, tag = "4")]
     pub are_absent: bool,
@@ -2638,7 +2734,7 @@ pub enum ReceiptKind {
     Refused = 7,
     /// The receipt has no client.
     NoSubscribers = 8,
-    /// The session was above its `FairShare`.
+    /// The session was above its `FairShare`, or had outgrown the `QueueRoom`.
     NoRoom = 9,
     Cancelled = 10,
 }
@@ -2748,6 +2844,44 @@ impl DisconnectReason {
         }
     }
 }
+/// The treatment of a message whose receivers in a shard all lack room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum IfUntaken {
+    /// Somebody else has it, so the receivers miss it.
+    Drop = 0,
+    /// It is not acknowledged yet. It leaves no trace, and the answer is `Returned`.
+    Return = 1,
+    /// It was acknowledged earlier, so each queue takes it as an overdraft, up to a bound.
+    Overdraw = 2,
+    /// It was returned, and is acknowledged nevertheless. All receivers miss it, even if they have
+    /// room by now: later messages may be in their queues.
+    Skip = 3,
+}
+impl IfUntaken {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Drop => "IF_UNTAKEN_DROP",
+            Self::Return => "IF_UNTAKEN_RETURN",
+            Self::Overdraw => "IF_UNTAKEN_OVERDRAW",
+            Self::Skip => "IF_UNTAKEN_SKIP",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "IF_UNTAKEN_DROP" => Some(Self::Drop),
+            "IF_UNTAKEN_RETURN" => Some(Self::Return),
+            "IF_UNTAKEN_OVERDRAW" => Some(Self::Overdraw),
+            "IF_UNTAKEN_SKIP" => Some(Self::Skip),
+            _ => None,
+        }
+    }
+}
 /// Starts or continues a trace, and takes its events. A trace ends when nobody polls it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PollTrace {
@@ -2834,7 +2968,7 @@ pub struct Inspect {
     pub shard: u32,
     #[prost(
         oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 10, 18, 19, 23, 25, 7, 8, 15, 9, 11, 12, 13, 14, 20, 21, 22, 24, 26, 16, 17, 27"
+        tags = "2, 3, 4, 5, 10, 18, 19, 23, 25, 7, 8, 15, 9, 11, 12, 13, 14, 20, 21, 22, 24, 26, 28, 16, 17, 27"
     )]
     pub question: ::core::option::Option<inspect::Question>,
 }
@@ -2895,6 +3029,9 @@ pub mod inspect {
         TenantsTraffic(super::TenantQuery),
         #[prost(message, tag = "26")]
         Tokens(super::TokensOf),
+        /// Since protocol 10.
+        #[prost(message, tag = "28")]
+        Takers(super::TakersOf),
         /// Requests that change something on the node.
         #[prost(message, tag = "16")]
         ChangeSubscription(super::ChangeSubscription),
@@ -3276,6 +3413,12 @@ pub struct ClientIds {
     #[prost(string, repeated, tag = "1")]
     pub clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Asks whether a node has clients without a persistent session that subscribe to these topics.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakersOf {
+    #[prost(string, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// The answer to an `Inspect`: either a list, or one `answer`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inspected {
@@ -3309,6 +3452,9 @@ pub struct Inspected {
     /// For `authors`, one for each client. Empty if it is not connected, or has a large identity.
     #[prost(message, repeated, tag = "15")]
     pub authors: ::prost::alloc::vec::Vec<Author>,
+    /// For `takers`, one for each topic.
+    #[prost(bool, repeated, tag = "27")]
+    pub has_takers: ::prost::alloc::vec::Vec<bool>,
     /// For `refusals`, the newest first.
     #[prost(message, repeated, tag = "8")]
     pub refusals: ::prost::alloc::vec::Vec<Refusal>,
@@ -5266,6 +5412,9 @@ pub struct QueuedMessage {
     /// In place of `publication`: its index among the earlier publications of `FetchedQueues`.
     #[prost(uint32, optional, tag = "8")]
     pub same_as: ::core::option::Option<u32>,
+    /// The messages that the session has missed just before this one.
+    #[prost(uint64, tag = "9")]
+    pub missed: u64,
 }
 /// Notifies the owner of sessions that their queues have new messages. Sent only if the owner has no
 /// replica of the shard.
@@ -5715,6 +5864,12 @@ pub struct ShardRecord {
     pub fences: ::prost::alloc::vec::Vec<Fence>,
     #[prost(message, repeated, tag = "15")]
     pub bars: ::prost::alloc::vec::Vec<Bar>,
+    /// The last one in an entry. Absent before protocol 10.
+    #[prost(message, optional, tag = "16")]
+    pub queue_room: ::core::option::Option<QueueRoom>,
+    /// The sum of the downtimes since protocol 10.
+    #[prost(uint64, tag = "17")]
+    pub downtime_ms: u64,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5814,6 +5969,13 @@ pub struct SessionRecord {
     /// `session_expiry_s` was the server's limit when the client connected.
     #[prost(bool, tag = "15")]
     pub is_expiry_capped: bool,
+    /// The end of the last connection, less `ShardRecord.downtime_ms` at that time. 0: not known.
+    #[prost(uint64, tag = "16")]
+    pub left_at_ms: u64,
+    /// The time since which its connections have held back messages that the access rules deny. 0: they
+    /// hold none.
+    #[prost(uint64, tag = "17")]
+    pub denied_since_ms: u64,
 }
 /// Key `k`, client: the sequence numbers of a session's queue, and the QoS 2 messages received from
 /// the client.
@@ -5839,6 +6001,14 @@ pub struct QueueRecord {
     pub streams: ::prost::alloc::vec::Vec<StreamPosition>,
     #[prost(message, optional, tag = "9")]
     pub waiting: ::core::option::Option<WaitingRecord>,
+    /// The messages that the session has missed since its last delivery.
+    #[prost(uint64, tag = "10")]
+    pub missed_at_end: u64,
+    /// The messages that the queue has taken since it last had room, and their size.
+    #[prost(uint64, tag = "11")]
+    pub overdraft_messages: u64,
+    #[prost(uint64, tag = "12")]
+    pub overdraft_bytes: u64,
 }
 /// The timing of a session's `waiting` receipts, while it has tracked deliveries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5885,6 +6055,9 @@ pub struct QueueChunk {
     pub commands: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint32, repeated, tag = "4")]
     pub subscription_ids: ::prost::alloc::vec::Vec<u32>,
+    /// The messages that the session has missed before each delivery. Empty if all are 0.
+    #[prost(uint64, repeated, tag = "5")]
+    pub missed: ::prost::alloc::vec::Vec<u64>,
 }
 /// Key `i`, index, command: a message that this shard still refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -366,10 +366,10 @@ impl Machine {
             configure_wills(&mut config.mqtt);
         }
         let queues = self.options.queues;
-        config.queues.messages_max = queues.messages_max.unwrap_or(config.queues.messages_max);
+        config.queues.messages_max = queues.messages_max;
         config.queues.disk_bytes_max = config::ByteSize::from_bytes(queues.disk_bytes_max.unwrap_or(0));
         if queues.drops_new {
-            config.queues.when_full = config::WhenFull::DropNew;
+            config.queues.when_full = Some(config::WhenFull::DropNew);
         }
         if self.setup.lock().has_tenants {
             config.tenants.from = vec![config::TenantSource::Claim];

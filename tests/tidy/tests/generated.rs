@@ -29,6 +29,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.PartitionRequest.request.candidate")
         .boxed(".flotilla.v1.SessionRecord.presence")
         .boxed(".flotilla.v1.Append.fair_share")
+        .boxed(".flotilla.v1.Returned.append")
         .boxed(".flotilla.v1.RenewLease.room")
         .boxed(".flotilla.v1.Lease.room")
         .boxed(".flotilla.v1.SetTimer.source_gaps")

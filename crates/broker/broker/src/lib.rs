@@ -381,7 +381,6 @@ fn spawn_background_tasks(node: &Arc<Node>, outboxes: Arc<OutboxSignal>) -> Join
         sys_topics::run(Arc::clone(node)).boxed(),
         sys_topics::gauges(Arc::clone(node)).boxed(),
         overload::run(Arc::clone(node)).boxed(),
-        overload::shorten_queues(Arc::clone(node)).boxed(),
         upkeep.map(drop).boxed(),
     ])
 }

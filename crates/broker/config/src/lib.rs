@@ -282,11 +282,14 @@ section! {
     #[marks(Reloadable)]
     pub struct Queues {
         /// Messages waiting for one session. A connected client may have its messages in flight in
-        /// addition.
-        messages_max: u32 = 100_000, 1 => 100_000_000;
+        /// addition. Beyond it, `when_full` applies.
+        /// Not set: 100,000, and more for a persistent session while there is room. See
+        /// `docs/operation/when-full.md`.
+        messages_max: Option<u32> = None, 1 => 100_000_000;
         /// Bytes of messages waiting for one session. The entries of the queue, 17 bytes each, are
         /// limited to the same size, so a small value may allow fewer than `messages_max` messages.
-        bytes_max: ByteSize = ByteSize::from_mib(64), ByteSize::from_kib(1) => ByteSize::from_gib(1024);
+        /// Not set: 64MiB, and more for a persistent session while there is room.
+        bytes_max: Option<ByteSize> = None, ByteSize::from_kib(1) => ByteSize::from_gib(1024);
         /// Memory for the waiting messages of all sessions of this node. Payloads of persistent
         /// sessions beyond it stay on disk only; their queue entries stay in memory with 17 bytes
         /// each. Messages that are only in memory can use three quarters of it; beyond that, the
@@ -294,21 +297,36 @@ section! {
         /// its receivers. Queues get less while memory is short, see `[overload]`.
         #[marks(NeedsRestart, PerNode)]
         node_bytes_max: ByteSize = ByteSize::from_mib(256), ByteSize::from_mib(1) => ByteSize::from_gib(1024);
-        /// Disk space for all streams and backlogs of shared subscriptions on this node. 0: half of
-        /// the volume. Beyond it, those above their part of it lose messages as `when_full` says.
-        /// If other files take over an eighth of the volume, 0 means half of what they leave, and
-        /// backlogs refuse new messages beyond it.
+        /// Disk space for all streams and backlogs of shared subscriptions on this node. Beyond it,
+        /// those above their part of it lose messages as `when_full` says.
+        /// 0B: half of the volume, or half of what other files leave if they take over an eighth of
+        /// it. Backlogs then refuse new messages, unless `when_full` is set.
         #[marks(PerNode)]
         disk_bytes_max: ByteSize = ByteSize::from_kib(0), ByteSize::from_kib(0) => ByteSize::from_gib(1 << 20);
-        /// Message that is dropped when a session's queue is full: the oldest or the new one. Both
+        /// Message that is dropped when a queue or backlog is full: the oldest or the new one. Both
         /// are counted. With `drop-new`, an MQTT 5.0 publisher gets 0x97 (quota exceeded) if no
-        /// matching queue had room.
-        when_full: WhenFull = WhenFull::DropOldest;
+        /// matching queue had room. If it is set, no queue grows beyond `messages_max` and
+        /// `bytes_max`.
+        /// Not set: `drop-oldest` at the limits that are set, and for clean sessions. Otherwise no
+        /// stored message is deleted to make room.
+        when_full: Option<WhenFull> = None;
         /// Memory for messages in transit to one connection that do not survive a restart: QoS 0,
         /// and sessions that end with the connection. Further QoS 0 messages are dropped and
         /// counted. A message of 100 bytes takes about 0.5 KiB, so the default has room for a burst
         /// of 80,000.
         live_bytes_max: ByteSize = ByteSize::from_mib(48), ByteSize::from_kib(1) => ByteSize::from_gib(1);
+    }
+}
+
+impl Queues {
+    /// The messages that any session may have waiting.
+    pub fn messages(&self) -> u32 {
+        self.messages_max.unwrap_or(100_000)
+    }
+
+    /// The bytes that any session may have waiting.
+    pub fn bytes(&self) -> ByteSize {
+        self.bytes_max.unwrap_or(ByteSize::from_mib(64))
     }
 }
 

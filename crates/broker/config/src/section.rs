@@ -117,6 +117,35 @@ impl Value for BTreeMap<String, String> {
     }
 }
 
+/// A value that has a range, if it is set.
+pub(super) trait Ranged {
+    type Bound: Copy + PartialOrd + fmt::Display;
+
+    fn if_set(&self) -> Option<Self::Bound>;
+}
+
+macro_rules! ranged {
+    ($($type:ty),*) => {$(
+        impl Ranged for $type {
+            type Bound = Self;
+
+            fn if_set(&self) -> Option<Self> {
+                Some(*self)
+            }
+        }
+    )*};
+}
+
+ranged!(u8, u16, u32, TimeSpan, ByteSize);
+
+impl<T: Ranged> Ranged for Option<T> {
+    type Bound = T::Bound;
+
+    fn if_set(&self) -> Option<T::Bound> {
+        self.as_ref()?.if_set()
+    }
+}
+
 /// Removes nested sections from the keys of a section.
 pub(super) fn plain_keys(mut keys: Vec<Key>) -> Vec<Key> {
     keys.retain(|key| key.form != Form::Section);
@@ -201,7 +230,7 @@ macro_rules! section {
                         marks: [Self::MARKS, marks![$($($mark),*)?]].concat(),
                         default: Value::show(&defaults.$name),
                         bounds: None$(.or({
-                            let (min, max): ($type, $type) = ($min, $max);
+                            let [min, max]: [<$type as $crate::section::Ranged>::Bound; 2] = [$min, $max];
                             Some((min.to_string(), max.to_string()))
                         }))?,
                     }),*]),
@@ -223,11 +252,13 @@ macro_rules! section {
             #[allow(unused_variables, reason = "a section without bounds has nothing to check")]
             fn check_bounds(&self, path: &str, problems: &mut Vec<$crate::section::Problem>) {
                 $($(
-                    let (min, max): ($type, $type) = ($min, $max);
-                    if self.$name < min || self.$name > max {
+                    let [min, max]: [<$type as $crate::section::Ranged>::Bound; 2] = [$min, $max];
+                    if let Some(value) = $crate::section::Ranged::if_set(&self.$name)
+                        && (value < min || value > max)
+                    {
                         problems.push($crate::section::Problem::new(
                             format!("{path}.{}", stringify!($name)),
-                            format!("{} is out of range ({min} to {max})", self.$name),
+                            format!("{value} is out of range ({min} to {max})"),
                         ));
                     }
                 )?)*

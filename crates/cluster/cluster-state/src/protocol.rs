@@ -9,6 +9,8 @@ pub const OWN_QUESTIONS: u32 = 10;
 pub const RENEWED_BARS: u32 = 10;
 /// A rewind can keep the backlog, and counts the messages that it skips.
 pub const HARMLESS_REWINDS: u32 = 10;
+/// Queues grow with the room and record their gaps, and unfinished work is not deleted to make room.
+pub const KEPT_MESSAGES: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -134,18 +134,15 @@ fn a_restored_session_equals_the_original() {
         items
     };
     assert_eq!(without_names(&after), without_names(&before));
+    let received = |shard: &Shard| Vec::from_iter(shard.queue("c").iter().map(|item| item.received));
+    assert_eq!(received(&after), received(&before));
     let was = before.connect("c");
     let is = after.connect("c");
     assert!(is.session_present && is.previous.is_none());
     assert_eq!(is.subscriptions, was.subscriptions);
     assert_eq!(
-        (is.first_sequence, is.next_sequence, is.sent_before, is.received),
-        (
-            was.first_sequence,
-            was.next_sequence,
-            was.sent_before,
-            was.received
-        )
+        (is.first_sequence, is.next_sequence, is.sent_before),
+        (was.first_sequence, was.next_sequence, was.sent_before,)
     );
     // Subscriptions still match, and acknowledged messages stay removed.
     assert_eq!(after.append(message("a/b", "5", 1)).0, 2);
@@ -230,6 +227,7 @@ fn messages_are_not_restored_after_the_client_connected() {
     let connected = shard.connect("c");
     let client = "c".to_owned();
     shard.apply(Command::Acknowledge(Acknowledge {
+        holds_denied: None,
         outcomes: Vec::new(),
         client,
         epoch: connected.epoch,

@@ -124,6 +124,7 @@ fn commands_of_a_replaced_connection_are_rejected() {
             ..Unsubscribe::default()
         }),
         Command::Acknowledge(Acknowledge {
+            holds_denied: None,
             outcomes: Vec::new(),
             client: client(),
             epoch: old,

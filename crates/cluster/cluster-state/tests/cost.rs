@@ -133,6 +133,7 @@ fn append(topic: String) -> Command {
 
 fn acknowledge_ten(number: u32) -> Command {
     Command::Acknowledge(Acknowledge {
+        holds_denied: None,
         outcomes: Vec::new(),
         client: client_id(number),
         epoch: u64::from(number) + 1,

@@ -76,7 +76,7 @@ fn a_queue_above_its_share_keeps_what_it_has_although_it_drops_its_oldest() {
     };
     let refused = send(&mut shard, "away", "4", share, Tracking::None);
     assert_eq!(
-        (refused.sessions, refused.dropped, refused.above_share),
+        (refused.sessions, refused.dropped, refused.without_room),
         (0, 0, 1)
     );
     assert_eq!(shard.payloads("away"), payloads);
@@ -95,13 +95,13 @@ fn connected_sessions_have_no_share_and_a_missing_copy_has_a_receipt() {
         of_messages(0, false),
         Tracking::Outcome,
     );
-    assert_eq!((taken.sessions, taken.above_share), (1, 1));
+    assert_eq!((taken.sessions, taken.without_room), (1, 1));
     assert_eq!(shard.payloads("here"), ["open"]);
     assert_eq!(shard.drain_outbox(), ["away open NoRoom"]);
 
     shard.connect("away");
     let taken = send(&mut shard, "all", "close", of_messages(0, false), Tracking::None);
-    assert_eq!((taken.sessions, taken.above_share), (2, 0));
+    assert_eq!((taken.sessions, taken.without_room), (2, 0));
 }
 
 #[test]

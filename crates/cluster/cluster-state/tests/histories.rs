@@ -10,9 +10,10 @@ use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
     Acknowledge, Announce, Append, CancelTimers, Connect, Disconnect, EndSession, FairShare, Inbound,
-    KeepBody, NodeDown, Origin, OutboxDone, Publication, QueueRetained, ReceiptKind, Receive, Release,
-    RestoreMessage, RestoreSession, Retain, RetainedCopy, RetainedCursor, RetainedPosition, SequenceRange,
-    SetTimer, ShardCommand, Subscribe, Subscription, Tick, Timer, TrackRetained, Unannounce, Unsubscribe,
+    KeepBody, NodeDown, Origin, OutboxDone, Publication, QueueRetained, QueueRoom, ReceiptKind, Receive,
+    Release, RestoreMessage, RestoreSession, Retain, RetainedCopy, RetainedCursor, RetainedPosition,
+    SequenceRange, SetTimer, ShardCommand, Size, Subscribe, Subscription, Tick, Timer, TrackRetained,
+    Unannounce, Unsubscribe,
 };
 use cluster_state::{ApplyContext, ShardState};
 use proptest::prelude::*;
@@ -167,7 +168,7 @@ fn append() -> impl Strategy<Value = Command> {
         only,
         source,
         any::<[bool; 7]>(),
-        0..3i32,
+        (0..3i32, 0..4i32),
         prop::option::weighted(0.2, fair_share()),
     )
         .prop_map(
@@ -184,11 +185,12 @@ fn append() -> impl Strategy<Value = Command> {
                     is_returnable,
                     is_repeatable,
                 ],
-                tracking,
+                (tracking, if_untaken),
                 fair_share,
             )| {
                 Command::Append(Append {
                     fair_share,
+                    if_untaken,
                     is_returnable,
                     repeatable_command: is_repeatable.then_some(1),
                     source_gaps: None,
@@ -423,7 +425,7 @@ fn command() -> impl Strategy<Value = Command> {
         3 => (owner(), ranges).prop_map(|((client, epoch), ranges)| {
             let ranges = ranges.into_iter().map(|(first, last)| SequenceRange { first, last }).collect();
             let outcomes = vec![ReceiptKind::Refused.into(); epoch as usize % 3];
-            Command::Acknowledge(Acknowledge { client, epoch, ranges, outcomes })
+            Command::Acknowledge(Acknowledge { holds_denied: Some(epoch % 2 == 0), client, epoch, ranges, outcomes })
         }),
         2 => (owner(), prop::collection::vec(numbers(), 0..3))
             .prop_map(|((client, epoch), sequences)| Command::Receive(Receive { client, epoch, sequences })),
@@ -549,6 +551,15 @@ impl Cursors {
     }
 }
 
+fn queue_room(number: u64) -> QueueRoom {
+    QueueRoom {
+        messages_grow: !number.is_multiple_of(3),
+        bytes_grow: !number.is_multiple_of(5),
+        left: Some(Size::new(number % 700, number % 900)),
+        ..QueueRoom::default()
+    }
+}
+
 fn run(steps: &[Step], restarts: bool) -> Shard {
     let mut shard = Shard::new();
     let mut epochs = BTreeMap::new();
@@ -556,6 +567,10 @@ fn run(steps: &[Step], restarts: bool) -> Shard {
     let mut outcomes = Outcomes::default();
     for (number, (command, pause_ms, checkpoint, repeated)) in steps.iter().enumerate() {
         shard.now_ms += pause_ms;
+        // The cluster is upgraded on the way, and its room changes.
+        if number % 8 == 7 {
+            shard.state.set_queue_room(queue_room(*pause_ms + number as u64));
+        }
         let mut command = command.clone();
         with_latest_epoch(&mut command, &epochs, number % 7 == 0);
         with_expiry(&mut command, shard.now_ms);

@@ -246,12 +246,8 @@ fn first_sequence_follows_acknowledgements_and_never_decreases() {
     shard.restart();
     let connected = shard.connect("c");
     assert_eq!((connected.first_sequence, connected.next_sequence), (1, 10));
-    let gaps: Vec<_> = connected
-        .acknowledged
-        .iter()
-        .map(|range| (range.first, range.last))
-        .collect();
-    assert_eq!(gaps, [(2, 3), (6, 6)]);
+    let left = Vec::from_iter(shard.queue("c").iter().map(|item| item.sequence));
+    assert_eq!(left, [1, 4, 5, 7, 8, 9]);
     shard.acknowledge("c", connected.epoch, 0, u64::MAX);
     assert_eq!(shard.connect("c").first_sequence, 10);
     shard.append(message("a", "next", 1));
@@ -281,7 +277,7 @@ fn received_deliveries_are_reported_to_the_next_connection() {
     };
     shard.apply(Command::Receive(receive));
     shard.restart();
-    assert_eq!(shard.connect("c").received, [1]);
+    shard.connect("c");
     assert_eq!(
         shard
             .queue("c")

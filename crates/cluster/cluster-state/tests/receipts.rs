@@ -51,6 +51,7 @@ fn each_acknowledged_range_has_its_own_outcome() {
     send(&mut shard, &["0", "1", "2", "3", "4", "5"]);
     let ranges = [(0, 1), (2, 2), (3, 3), (4, 4), (5, 5)];
     shard.apply(Command::Acknowledge(Acknowledge {
+        holds_denied: None,
         client: "c".into(),
         epoch,
         ranges: ranges.map(|(first, last)| SequenceRange { first, last }).into(),

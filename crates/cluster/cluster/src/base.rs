@@ -27,7 +27,8 @@ pub(crate) use fault_injection::fault;
 pub(crate) use in_use::InUse;
 pub(crate) use node_queues::NodeQueues;
 pub use observer::{
-    Kicked, KickedBy, Observer, RetainedDone, SessionWaker, ShareStrategy, StoredLimits, StreamPolicy,
+    FullBacklogs, Kicked, KickedBy, Observer, QueuePolicy, RetainedDone, SessionWaker, ShareStrategy,
+    StoredLimits, StreamPolicy,
 };
 pub(crate) use retry_gate::RetryGate;
 pub use shown_user::{DIGEST_PREFIX, searched_user, shown_user, split_at_token, token_digest};

@@ -37,10 +37,10 @@ use shared_features as _;
 
 pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP, TAKEOVER_WAIT};
 pub use base::{
-    AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, Kicked, KickedBy, NodeRoute,
-    Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, Queued, RetainedDone, SessionInfo,
-    SessionWaker, ShareStrategy, StartError, StoredLimits, StreamPolicy, searched_user, shown_user,
-    split_at_token, token_digest,
+    AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, FullBacklogs, Kicked, KickedBy,
+    NodeRoute, Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, QueuePolicy, Queued,
+    RetainedDone, SessionInfo, SessionWaker, ShareStrategy, StartError, StoredLimits, StreamPolicy,
+    searched_user, shown_user, split_at_token, token_digest,
 };
 #[doc(hidden)]
 pub use base::{

@@ -20,9 +20,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
-use cluster_proto::{FairShare, NodeId, RoomOutlook, RoomReport, Size};
+use cluster_proto::{FairShare, NodeId, QueueRoom, RoomOutlook, RoomReport, Size};
 use parking_lot::Mutex;
 
+use crate::base::FullBacklogs;
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use pace::Pace;
@@ -50,6 +51,9 @@ pub struct Room {
 struct Known {
     reports: Reports,
     rotating_streams: Vec<u64>,
+    refusing_streams: Vec<u64>,
+    /// The hashes of the tenants whose long queues on this node may not grow.
+    full_tenants: Vec<u32>,
     missing: Size,
     memory_use: Option<MemoryUse>,
     /// The outlook for this node's disk, and for its memory.
@@ -93,6 +97,18 @@ impl Room {
     #[inline]
     pub fn fair_share(&self) -> Option<FairShare> {
         self.verdict().fair_share
+    }
+
+    /// The room for long queues, which a shard's leader stamps on its entries.
+    pub(crate) fn for_queues(&self) -> QueueRoom {
+        let policy = self.local.observer.queue_policy();
+        QueueRoom {
+            messages_grow: !policy.limits_messages,
+            bytes_grow: !policy.limits_bytes,
+            left: Some(self.verdict().until_tight),
+            full_tenants: self.known.lock().full_tenants.clone(),
+            keeps_backlogs: policy.full_backlogs == FullBacklogs::Keep,
+        }
     }
 
     /// Whether a message of this size may be stored without a closer look, even in every shard.
@@ -144,6 +160,11 @@ impl Room {
     /// Whether a stream drops an old message for each new one, and so does not grow.
     pub fn is_rotating(&self, stream: u64) -> bool {
         self.known.lock().rotating_streams.contains(&stream)
+    }
+
+    /// Whether a backlog is at its budget, and refuses new messages.
+    pub fn is_refusing(&self, stream: u64) -> bool {
+        self.known.lock().refusing_streams.contains(&stream)
     }
 
     /// Whether there is no room for new messages in a stream.
@@ -207,6 +228,14 @@ impl Room {
 
     pub(crate) fn set_rotating(&self, streams: Vec<u64>) {
         self.known.lock().rotating_streams = streams;
+    }
+
+    pub(crate) fn set_refusing(&self, streams: Vec<u64>) {
+        self.known.lock().refusing_streams = streams;
+    }
+
+    pub(crate) fn set_full_tenants(&self, tenants: Vec<u32>) {
+        self.known.lock().full_tenants = tenants;
     }
 
     pub(crate) fn own_report(&self) -> Option<RoomReport> {

@@ -4,7 +4,6 @@
 //! selected by a hash. A node has a `Slot` for every shard, but may have replicas of only some. The
 //! meta group is the Raft group that records the cluster's members and the placement of shards.
 
-mod backlog;
 mod body_cache;
 mod cache;
 mod counts;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io};
 
 use cluster::proto::{
-    Acknowledge, Append, Connect, Disconnect, Publication, SequenceRange, ShardCommand, ShardResponse,
-    Subscribe, Subscription, shard_command::Command, shard_response::Response,
+    Acknowledge, Append, Connect, Publication, SequenceRange, ShardCommand, ShardResponse, Subscribe,
+    Subscription, shard_command::Command, shard_response::Response,
 };
 use cluster::{
     Cluster, Config, Epoch, Fetch, Incarnation, ProposeError, Queued, SessionWaker, ShardId, StartError,
@@ -236,6 +236,7 @@ async fn many_sessions_lose_their_connections_with_a_kill_and_expire_afterwards(
 /// Acknowledges messages of the client "durable".
 async fn acknowledge_up_to(cluster: &Cluster, epoch: Epoch, last: u64) {
     let acknowledge = Acknowledge {
+        holds_denied: None,
         outcomes: Vec::new(),
         client: "durable".into(),
         epoch: epoch.0,
@@ -358,17 +359,6 @@ async fn restarts_do_not_keep_bodies_of_finished_messages_on_disk() {
     );
 }
 
-/// Publishes messages to the client's own topic, in one entry.
-async fn propose_all(cluster: &Cluster, client: &str, messages: usize) {
-    let commands = (0..messages).map(|number| message(client, number, 10)).collect();
-    let (done, stored) = tokio::sync::oneshot::channel();
-    let report = Box::new(move |result: Result<_, _>| done.send(result.is_ok()).unwrap());
-    cluster
-        .shards()
-        .propose_batch(cluster.shards().shard_of_client(client), commands, report);
-    assert!(stored.await.unwrap());
-}
-
 fn bytes_in(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).unwrap();
     entries
@@ -395,46 +385,6 @@ async fn old_log_files_are_removed_even_without_new_entries() {
 
     let log = dir.path().join("log");
     wait_for("the log has shrunk", || bytes_in(&log) <= 6 * MIB).await;
-}
-
-/// Leaves a disconnected client with this many messages in its queue.
-async fn leave_queue(cluster: &Cluster, client: &str, messages: usize) {
-    let epoch = connect(cluster, client).await.epoch;
-    subscribe(cluster, client, Epoch(epoch), client).await;
-    let disconnect = Disconnect {
-        client: client.into(),
-        epoch,
-        ..Disconnect::default()
-    };
-    request(cluster, client, Command::Disconnect(disconnect)).await;
-    propose_all(cluster, client, messages).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_longest_queues_of_disconnected_clients_are_shortened() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = start(Config {
-        shards: 1,
-        ..config(dir.path())
-    })
-    .await;
-    for (client, messages) in [("long", 1500), ("longer", 2500), ("short", 20)] {
-        leave_queue(&cluster, client, messages).await;
-    }
-    let before = cluster.shards().index_bytes();
-
-    assert_eq!(
-        cluster.shards().shorten_queues(500, 100 * before).await,
-        0,
-        "the queues are below the limit"
-    );
-    let gone = cluster.shards().shorten_queues(500, 0).await;
-
-    let queued = |client| cluster.sessions().session_info(client).unwrap().queued_messages;
-    assert_eq!(gone, 2010);
-    assert_eq!(["long", "longer", "short"].map(queued), [995, 995, 20]);
-    assert_eq!(cluster.shards().index_bytes(), before / 2);
-    assert_eq!(cluster.shards().shorten_queues(0, 0).await, 0);
 }
 
 fn resident_mib() -> u64 {

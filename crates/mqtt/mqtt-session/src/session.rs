@@ -1,5 +1,6 @@
 //! The protocol of one client after the CONNACK. Packets go in; packets and actions come out.
 
+mod gap;
 mod lent;
 mod window;
 
@@ -21,6 +22,8 @@ use crate::outbound::{
 use crate::publish_check::has_valid_payload_format;
 use crate::send_window::SendWindow;
 use crate::subscribe::{self, SubscribeRequest};
+use gap::Gap;
+pub use gap::MISSED_PROPERTY;
 
 /// A task for the broker.
 #[derive(Debug)]
@@ -80,6 +83,8 @@ pub struct Session {
     /// Number of further deliveries that the client may have in flight from earlier connections: of
     /// all, and of those with QoS 2.
     in_flight_before: (u16, u16),
+    /// The missed messages that the client has not been told of.
+    gap: Gap,
 }
 
 /// State of a persistent session from earlier connections.
@@ -135,6 +140,7 @@ impl Session {
             keep_alive: KeepAlive::new(handshake.keep_alive, now_ms),
             sent_before: resumed.sent_before,
             in_flight_before: (window_before, window_before),
+            gap: Gap::default(),
             limits,
         }
     }
@@ -566,8 +572,10 @@ impl Session {
         while self.has_no_room_for(&delivery) {
             let gives_way = self.limits.drop_oldest && self.outbound.dequeue().is_some();
             if !gives_way {
+                self.miss_new(1);
                 return DeliveryOutcome::QueueFull(dropped + 1);
             }
+            self.gap.drop_oldest();
             dropped += 1;
         }
         self.outbound.enqueue(delivery);
@@ -610,7 +618,9 @@ impl Session {
             delivery.publication.payload_len(),
             delivery.publication.size(),
         );
-        Some((self.deliver_now(delivery, now_ms, out), qos, payload, size))
+        let outcome = self.deliver_now(delivery, now_ms, out);
+        self.gap.advance();
+        Some((outcome, qos, payload, size))
     }
 
     fn deliver_now(&mut self, delivery: Delivery, now_ms: u64, out: &mut WriteQueue) -> DeliveryOutcome {
@@ -639,7 +649,10 @@ impl Session {
         if self.withholds(delivery.publication) {
             return DeliveryOutcome::Withheld;
         }
-        if !self.encode(delivery, packet_id, repeated, now_ms, out) {
+        let is_announced = packet_id.is_some()
+            && self.gap.is_next()
+            && self.announce_gap(delivery, packet_id, repeated, now_ms, out);
+        if !is_announced && !self.encode(delivery, packet_id, repeated, now_ms, out) {
             return DeliveryOutcome::TooLarge;
         }
         if let Some(packet_id) = packet_id {

@@ -145,7 +145,7 @@ impl<S: Stream> Connection<S> {
                 began,
             } => self
                 .publishing
-                .batch_answered(client, &packet_ids, reply, &untaken, began)?,
+                .batch_answered(client, &packet_ids, reply, untaken, began)?,
             Event::ReceivedStored(sequences) => {
                 for sequence in sequences {
                     client.session.pubrec_stored(sequence, &mut client.out);

@@ -209,6 +209,9 @@ impl<S: Stream> Connection<S> {
                 other => other?,
             };
             progress |= self.publishing.poll_pending(&mut self.client, cx)?;
+            progress |= self
+                .publishing
+                .poll_withheld(&mut self.client, &mut self.operation)?;
             let subscriptions = &mut self.attachment.subscriptions;
             progress |= self
                 .delivering
@@ -324,6 +327,7 @@ impl<S: Stream> Connection<S> {
         let deadlines = [
             client.session.keep_alive_deadline().filter(|_| is_read),
             throttled,
+            self.publishing.retry_deadline(&self.operation),
             self.operation
                 .answers_pings_from()
                 .filter(|from| *from > client.steady),

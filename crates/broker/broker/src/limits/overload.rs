@@ -3,14 +3,12 @@
 pub(crate) mod account;
 mod control_group;
 mod memory;
-mod surplus;
 mod usage;
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use cluster::memory_marks::{EXHAUSTED, FULL, HYSTERESIS, SHEDDING};
-use surplus::Surplus;
 
 pub(crate) use account::MemoryKind;
 pub(crate) use memory::resident_bytes;
@@ -92,8 +90,6 @@ pub(crate) struct Overload {
     level: AtomicU8,
     /// The memory in use and its budget at the last check, in bytes.
     pub(crate) memory: parking_lot::Mutex<(u64, u64)>,
-    /// Part of the disconnected clients' queue entries that has to be dropped.
-    pub(crate) surplus: Surplus,
 }
 
 impl Overload {

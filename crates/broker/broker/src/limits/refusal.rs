@@ -52,8 +52,8 @@ words! {
 
 /// Reason string for clients that ask for something to be stored while the disk is nearly full.
 pub(crate) const SHORT_OF_DISK: &str = "the broker's disk has too little room";
-/// Reason string for a message that only absent sessions above their fair share would store.
-pub(crate) const ABOVE_FAIR_SHARE: &str = "room is tight, and the absent receivers have used up their share";
+/// Reason string for a message that no receiver has room for.
+pub(crate) const ABOVE_FAIR_SHARE: &str = "the receivers have used up their share of the room";
 
 words! {
     /// Limit that delayed a client or refused it something.
@@ -92,7 +92,7 @@ words! {
         TimersPerUser = "timers_per_user",
         /// Receipts arise faster than they are published.
         Receipts = "receipts",
-        /// Room is tight, and all receivers are absent sessions above their fair share.
+        /// All receivers of a message have used up their share of the room.
         FairShare = "fair_share",
         /// `tenants.stored_bytes_max`
         StoredPerTenant = "stored_per_tenant",

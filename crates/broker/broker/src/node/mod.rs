@@ -13,7 +13,7 @@ use access::http_auth::StoredDenials;
 use access::rules::AutoSubscription;
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
-use cluster::{Clock, Cluster, REFERENCE_BYTES};
+use cluster::{Clock, Cluster, FullBacklogs, QueuePolicy, REFERENCE_BYTES};
 use config::{ByteSize, Config, Limits, Mqtt, Queues, WhenFull};
 use mqtt_codec::QoS;
 use mqtt_session::ServerLimits;
@@ -272,6 +272,22 @@ fn filters_of(texts: &[String]) -> Vec<TopicFilter> {
         .collect()
 }
 
+impl Node {
+    /// The operator's choices for full queues and backlogs. A `when_full` makes all limits final.
+    pub(crate) fn queue_policy(&self) -> QueuePolicy {
+        let queues = &self.live().queues;
+        QueuePolicy {
+            limits_messages: queues.when_full.is_some() || queues.messages_max.is_some(),
+            limits_bytes: queues.when_full.is_some() || queues.bytes_max.is_some(),
+            full_backlogs: match queues.when_full {
+                None if queues.disk_bytes_max.get() == 0 => FullBacklogs::Keep,
+                None | Some(WhenFull::DropOldest) => FullBacklogs::DropOldest,
+                Some(WhenFull::DropNew) => FullBacklogs::DropNew,
+            },
+        }
+    }
+}
+
 fn server_limits(config: &Config) -> ServerLimits {
     let limits = &config.limits;
     let queues = &config.queues;
@@ -294,8 +310,8 @@ fn server_limits(config: &Config) -> ServerLimits {
         shared_subscription_available: mqtt.shared_subscription_available,
         subscription_identifiers_available: mqtt.subscription_identifiers_available,
         queue_messages_max: messages_max(queues) as usize,
-        queue_bytes_max: queues.bytes_max.as_usize(),
-        drop_oldest: queues.when_full == WhenFull::DropOldest,
+        queue_bytes_max: queues.bytes().as_usize(),
+        drop_oldest: queues.when_full != Some(WhenFull::DropNew),
         validate_payload_format: mqtt.validate_payload_format,
     }
 }
@@ -303,7 +319,7 @@ fn server_limits(config: &Config) -> ServerLimits {
 /// Maximum number of messages in one session's queue. References to them must not take more memory
 /// than `queues.bytes_max`.
 fn messages_max(queues: &Queues) -> u64 {
-    u64::from(queues.messages_max).min(queues.bytes_max.get() / REFERENCE_BYTES)
+    u64::from(queues.messages()).min(queues.bytes().get() / REFERENCE_BYTES)
 }
 
 #[cfg(test)]
@@ -314,8 +330,8 @@ mod tests {
     fn references_to_messages_take_no_more_than_their_bytes_may() {
         let of = |messages: u32, mebibytes| {
             messages_max(&Queues {
-                messages_max: messages,
-                bytes_max: ByteSize::from_mib(mebibytes),
+                messages_max: Some(messages),
+                bytes_max: Some(ByteSize::from_mib(mebibytes)),
                 ..Queues::default()
             })
         };

@@ -24,8 +24,7 @@ const FREE_MEMORY: &str = "give the nodes more memory (overload.memory_max), add
     overview` shows what takes it";
 const FREE_DISK: &str =
     "enlarge the disks, or delete stored data; `flotilla ctl overview` shows what takes them";
-pub(crate) const FREE_QUEUES: &str =
-    "enlarge the nodes, or delete sessions that `flotilla ctl clients behind` lists";
+pub(crate) const FREE_QUEUES: &str = "enlarge the nodes, or empty the queues that `flotilla ctl clients behind` and `flotilla ctl shares` list";
 const FIX_CLIENT: &str =
     "check the client's MQTT settings; `flotilla ctl trace --client ID` shows its packets";
 

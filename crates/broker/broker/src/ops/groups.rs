@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::{GroupLimit, ShareStrategy, StreamError, StreamPolicy};
-use config::{SharedStrategy, WhenFull};
+use config::SharedStrategy;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
@@ -39,7 +39,6 @@ pub(crate) fn policy(node: &Node) -> StreamPolicy {
             SharedStrategy::HashTopic => ShareStrategy::HashTopic,
         },
         bytes_max: queues.disk_bytes_max.get(),
-        refuses: queues.when_full == WhenFull::DropNew,
     }
 }
 

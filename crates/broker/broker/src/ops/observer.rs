@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use cluster::{
-    DropReason, DropReceiver, EndReason, Epoch, Kicked, KickedBy, NodeId, Observer, RetainedDone, ShardId,
-    StreamPolicy, proto,
+    DropReason, DropReceiver, EndReason, Epoch, Kicked, KickedBy, NodeId, Observer, QueuePolicy,
+    RetainedDone, ShardId, StreamPolicy, proto,
 };
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -180,6 +180,11 @@ impl Observer for NodeObserver {
             }
             _ => Vec::new(),
         }
+    }
+
+    fn queue_policy(&self) -> QueuePolicy {
+        let node = self.node.get().and_then(Weak::upgrade);
+        node.map_or_else(Default::default, |node| node.queue_policy())
     }
 
     fn stream_policy(&self) -> StreamPolicy {

@@ -2,7 +2,6 @@
 //! cluster's verdict on room, and to this node's overload level.
 
 mod pools;
-mod shortening;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,6 @@ use crate::limits::overload::account::{Account, Accountant, MemoryKind};
 use crate::node::Node;
 use crate::ops::shedding::Shedding;
 use pools::{cache_limit, spare_cache, waiting_limit};
-pub(crate) use shortening::shorten_queues;
 
 /// The estimated memory of a connection, with its socket.
 const CONNECTION_BYTES: u64 = 10 << 10;
@@ -70,7 +68,6 @@ fn publish_account(node: &Node, account: &Account, held: &KnownUsage) {
         spare_cache: spare_cache(held.cached, budget),
         connections: held.in_transit + node.registry.len() as u64 * CONNECTION_BYTES,
     });
-    node.overload.surplus.update(in_use, held.references, budget);
     update_level(node, account, reserved);
 }
 
@@ -117,8 +114,6 @@ fn update_level(node: &Node, account: &Account, reserved: u64) {
 struct KnownUsage {
     /// Message payloads and log entries that are also on disk.
     cached: u64,
-    /// Queue entries of persistent sessions, without payloads.
-    references: u64,
     /// Messages that are only in memory.
     in_transit: u64,
     /// Cached data, queue entries, retained messages, and messages that are only in memory.
@@ -136,7 +131,6 @@ fn known_usage(node: &Node) -> KnownUsage {
         .sum();
     KnownUsage {
         cached,
-        references,
         in_transit,
         all: in_transit + cached + references + totals.retained_bytes,
     }

@@ -61,6 +61,10 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
             found.slowest = registry.slowest(ranking.limit.min(RANKED_MAX) as usize)
         }
         Question::Story(of) => found.answer = Some(Answer::Story(story(node, &of.client))),
+        Question::Takers(of) => {
+            let has_taker = |topic: &String| node.dispatcher.router.route_here(topic).has_live_taker("");
+            found.has_takers = of.topics.iter().map(has_taker).collect();
+        }
         Question::TenantsTraffic(query) => {
             found.tenants = operator::tenant_traffic(node, &query.first, query.limit as usize);
         }

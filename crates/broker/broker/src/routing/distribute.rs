@@ -21,9 +21,9 @@ use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
-use crate::routing::proposal::{Untaken, Uptake};
-use crate::routing::publisher::{Outgoing, Publisher};
+use crate::routing::publisher::{Outgoing, Publisher, Routed};
 use crate::routing::router::Route;
+use crate::routing::untaken::{Fate, Untaken, Uptake, settle};
 
 /// A message with what routing has to know about its origin.
 #[derive(Clone, Debug)]
@@ -92,12 +92,16 @@ impl RoutingResult {
 struct DestinationAnswer {
     reply: Reply,
     messages: SmallVec<usize, 4>,
-    untaken: Untaken<usize>,
+    /// `None` for a node.
+    untaken: Option<Untaken<usize>>,
 }
 
 /// Messages in flight and the destinations that have not answered yet.
 pub(crate) struct Distribution {
+    dispatcher: Arc<Dispatcher>,
+    role: RoundRole,
     results: Vec<RoutingResult>,
+    fates: Vec<Fate>,
     answers: Vec<oneshot::Receiver<DestinationAnswer>>,
 }
 
@@ -133,6 +137,7 @@ pub(crate) fn distribute(
 ) -> Distribution {
     let mut publishers: HashMap<Arc<str>, Publisher<usize>> = HashMap::new();
     let mut results = Vec::with_capacity(messages.len());
+    let mut fates = Vec::from_iter(messages.iter().map(|_| Fate::default()));
     let mut outgoing = Outgoing::new();
     let mut previous: Option<Arc<str>> = None;
     let mut is_held_back = false;
@@ -162,7 +167,13 @@ pub(crate) fn distribute(
         let publisher = publishers
             .entry(Arc::clone(&name))
             .or_insert_with(|| Publisher::in_lane(name, Arc::clone(lane)).awaiting_qos_0());
-        results.push(route(dispatcher, publisher, index, published, found));
+        results.push(route(
+            dispatcher,
+            publisher,
+            (index, &mut fates[index]),
+            published,
+            found,
+        ));
     }
     if let Some(publisher) = previous.and_then(|last| publishers.get_mut(&last)) {
         outgoing.append(publisher.flush(dispatcher));
@@ -174,6 +185,9 @@ pub(crate) fn distribute(
         }
     }
     Distribution {
+        dispatcher: Arc::clone(dispatcher),
+        role,
+        fates,
         results,
         answers: send(dispatcher, lane, outgoing, role),
     }
@@ -219,7 +233,7 @@ fn set_floor(outgoing: &mut Outgoing<usize>, floor: u64) {
 fn route(
     dispatcher: &Dispatcher,
     publisher: &mut Publisher<usize>,
-    index: usize,
+    (index, fate): (usize, &mut Fate),
     published: PublishedMessage,
     route: Option<Arc<Route>>,
 ) -> RoutingResult {
@@ -251,8 +265,13 @@ fn route(
             (true, 0)
         }
         (None, _, Some(route)) => {
-            let routed = publisher.publish(dispatcher, (message, route), index, source);
-            (routed.matched, routed.destinations)
+            let Routed {
+                matched,
+                destinations,
+                forwarded,
+            } = publisher.publish(dispatcher, (message, route), index, source);
+            fate.forwarded = forwarded;
+            (matched, destinations)
         }
         _ => (false, 0),
     };
@@ -266,8 +285,8 @@ fn route(
             Decision::NoSubscribers
         }),
         destinations: if qos == QoS::AtMostOnce { 0 } else { destinations },
-        // `Distribution::record` raises this with each answer.
-        uptake: Uptake::AbsentQueuesFull,
+        // `Distribution::results` replaces this.
+        uptake: Uptake::Taken,
     }
 }
 
@@ -276,19 +295,35 @@ impl Distribution {
     pub(crate) async fn results(mut self) -> Vec<RoutingResult> {
         for answer in std::mem::take(&mut self.answers) {
             match answer.await {
-                Ok(answer) => self.record(&answer),
+                Ok(answer) => self.record(answer),
                 // The node is stopping.
                 Err(_) => self.fail_all(),
+            }
+        }
+        let mut open = Untaken::new();
+        for (index, fate) in self.fates.into_iter().enumerate() {
+            match fate.result() {
+                Some(uptake) => self.results[index].uptake = uptake,
+                None if self.results[index].is_failed() => {}
+                None => open.push((index, fate)),
+            }
+        }
+        if !open.is_empty() {
+            let (settled, reply) = Box::pin(settle(&self.dispatcher, open, self.role)).await;
+            for (index, fate) in settled {
+                let result = &mut self.results[index];
+                result.reply = worse(result.reply, reply);
+                result.uptake = fate.result().unwrap_or(Uptake::Taken);
             }
         }
         self.results
     }
 
-    fn record(&mut self, answer: &DestinationAnswer) {
+    fn record(&mut self, mut answer: DestinationAnswer) {
         for index in &answer.messages {
             let result = &mut self.results[*index];
             result.reply = worse(result.reply, answer.reply);
-            result.uptake = result.uptake.max(Uptake::of(index, &answer.untaken));
+            self.fates[*index].record(index, answer.untaken.as_mut());
         }
     }
 
@@ -312,12 +347,10 @@ fn send(
     for proposal in proposals {
         let (done, answer) = oneshot::channel();
         let shared_later = Arc::clone(dispatcher);
+        let shard = proposal.shard;
         let mut acks = proposal.acks;
         let report = Box::new(move |result: Result<Vec<ShardResponse>, ProposeError>| {
-            let untaken = match &result {
-                Ok(responses) => acks.untaken(responses),
-                Err(_) => SmallVec::new(),
-            };
+            let untaken = Some(acks.untaken(shard, result.as_deref().unwrap_or_default()));
             let messages = acks.tickets.clone();
             acks.settle(&shared_later, result, move |reply| {
                 // The receiver may be gone.
@@ -343,7 +376,7 @@ fn send(
             drop(done.send(DestinationAnswer {
                 reply,
                 messages,
-                untaken: SmallVec::new(),
+                untaken: None,
             }));
         });
     }

@@ -200,6 +200,7 @@ async fn hand_to_member(
             // `source` is left out: the shard may have seen it for another member, and would skip
             // this.
             let append = proto::Append {
+                if_untaken: proto::IfUntaken::Overdraw.into(),
                 publication: Some(to_stored(&handover.message, &handover.publisher)),
                 only_client: chosen.client.to_string(),
                 share_filter: handover.group.to_string(),

@@ -25,7 +25,7 @@ use crate::auth::receive_filter::ReceiveFilter;
 use crate::limits::crowd::Urgency;
 use crate::limits::decision::Reply;
 use crate::limits::queue_memory::{LARGE_BYTES, QueueReservation};
-use crate::routing::proposal::Untaken;
+use crate::routing::untaken::Untaken;
 
 pub(crate) use batch::{Arrival, BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
 
@@ -77,8 +77,8 @@ pub(crate) enum Event {
     Committed {
         packet_ids: SmallVec<PacketId, 4>,
         reply: Reply,
-        /// Publishes that no queue there has taken.
-        untaken: Untaken<PacketId>,
+        /// Publishes that no queue there has taken. `None` for a node.
+        untaken: Option<Untaken<PacketId>>,
         /// Time at which the publishes were read.
         began: Instant,
     },

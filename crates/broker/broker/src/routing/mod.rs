@@ -28,3 +28,4 @@ pub(crate) mod router;
 pub(crate) mod sender_properties;
 pub(crate) mod share;
 pub(crate) mod timer;
+pub(crate) mod untaken;

@@ -18,6 +18,7 @@ use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reply_to;
 use crate::routing::handover::{self, Handover};
 use crate::routing::publisher::charge_routed;
+use crate::routing::untaken::{Fate, Keeper, Untaken};
 
 /// Commands for one shard, in order. `T` is the type of the tickets.
 #[derive(Debug)]
@@ -30,50 +31,13 @@ pub(crate) struct Proposal<T> {
 /// The memory of a queued message without its body and its references.
 const MESSAGE_BYTES: u64 = 80;
 
-/// The result for a message at a destination. For several destinations, the highest counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Uptake {
-    /// Like `QueuesFull`, and no receiver is connected. Only a consumer's messages get it.
-    AbsentQueuesFull,
-    /// The queues of all receivers are full.
-    QueuesFull,
-    /// No session has matched, or the answer is a repetition without details.
-    Unmatched,
-    /// No session has taken it, and an absent receiver was left out because room is tight.
-    AboveShare,
-    Taken,
-}
-
-/// The messages of a batch that a destination has not taken.
-pub(crate) type Untaken<T> = SmallVec<(T, Uptake), 2>;
-
-impl Uptake {
-    fn of_response(response: &ShardResponse) -> Self {
-        match &response.response {
-            Some(Response::Appended(appended)) if appended.sessions > 0 => Self::Taken,
-            Some(Response::Appended(appended)) if appended.above_share > 0 => Self::AboveShare,
-            Some(Response::Appended(appended)) if appended.are_absent => Self::AbsentQueuesFull,
-            Some(Response::Appended(appended)) if appended.dropped > 0 => Self::QueuesFull,
-            Some(Response::Appended(_)) => Self::Unmatched,
-            _ => Self::Taken,
-        }
-    }
-
-    /// The result of one message of a batch.
-    pub(crate) fn of<T: PartialEq>(ticket: &T, untaken: &[(T, Self)]) -> Self {
-        let found = untaken.iter().find(|(known, _)| known == ticket);
-        found.map_or(Self::Taken, |(_, uptake)| *uptake)
-    }
-}
-
 /// Assigns the shard's answers to the messages. A message may need several commands.
 #[derive(Debug)]
 pub(crate) struct AckTracker<T> {
     /// The caller's identifier of each message.
     pub(crate) tickets: SmallVec<T, 4>,
-    /// The indexes of each ticket's commands, and whether its message also goes directly to
-    /// connections, without the shard.
-    parts: SmallVec<(Range<usize>, bool), 4>,
+    /// The indexes of each ticket's commands, and the keeper of its message.
+    parts: SmallVec<(Range<usize>, Keeper), 4>,
     /// Number of QoS 0 messages for streams, which have no ticket.
     unawaited: usize,
     /// Messages for members of shared subscriptions, with the index of their command. If the shard
@@ -108,7 +72,7 @@ impl<T> Proposal<T> {
         self.acks.tickets.push(ticket);
         self.acks
             .parts
-            .push((self.commands.len() - 1..self.commands.len(), false));
+            .push((self.commands.len() - 1..self.commands.len(), Keeper::Publisher));
     }
 
     /// Records that the last command belongs to the last registered message, too.
@@ -142,19 +106,19 @@ impl<T> Proposal<T> {
         self.acks.tickets.extend(tickets);
         self.acks.unawaited += unawaited;
         let parts = parts.into_iter();
-        self.acks.parts.extend(
-            parts.map(|(commands, is_direct)| (commands.start + before..commands.end + before, is_direct)),
-        );
+        self.acks
+            .parts
+            .extend(parts.map(|(commands, keeper)| (commands.start + before..commands.end + before, keeper)));
         let for_members = for_members.into_iter();
         self.acks
             .for_members
             .extend(for_members.map(|(index, handover)| (index + before, handover)));
     }
 
-    /// Marks the last message as one that also goes directly to connections.
-    pub(crate) fn mark_last_as_direct(&mut self) {
-        if let Some((_, is_direct)) = self.acks.parts.last_mut() {
-            *is_direct = true;
+    /// Records who has the last message if the shard does not take it.
+    pub(crate) fn set_keeper(&mut self, keeper: Keeper) {
+        if let Some((_, known)) = self.acks.parts.last_mut() {
+            *known = keeper;
         }
     }
 }
@@ -213,15 +177,12 @@ impl<T: Copy> AckTracker<T> {
         Verdict { failed, to_hand_over }
     }
 
-    /// Messages that the shard has not stored, and that do not go to any connection directly.
-    pub(crate) fn untaken(&self, responses: &[ShardResponse]) -> Untaken<T> {
+    /// The messages that the shard has returned, or that nobody has taken here.
+    pub(crate) fn untaken(&self, shard: ShardId, responses: &[ShardResponse]) -> Untaken<T> {
         let mut untaken = Untaken::new();
-        for (ticket, (commands, is_direct)) in self.tickets.iter().zip(&self.parts) {
+        for (ticket, (commands, keeper)) in self.tickets.iter().zip(&self.parts) {
             let answers = responses.get(commands.clone()).unwrap_or_default();
-            match answers.iter().map(Uptake::of_response).max() {
-                Some(uptake) if !is_direct && uptake != Uptake::Taken => untaken.push((*ticket, uptake)),
-                _ => {}
-            }
+            untaken.extend(Fate::in_shard(shard, answers, *keeper).map(|fate| (*ticket, fate)));
         }
         untaken
     }
@@ -251,6 +212,16 @@ mod tests {
     use cluster::proto::Appended;
 
     use super::*;
+    use crate::routing::untaken::Uptake;
+
+    fn uptakes<T: Copy>(proposal: &Proposal<T>, responses: &[ShardResponse]) -> Vec<(T, Uptake)> {
+        let untaken = proposal.acks.untaken(proposal.shard, responses);
+        Vec::from_iter(
+            untaken
+                .iter()
+                .map(|(ticket, fate)| (*ticket, fate.result().unwrap())),
+        )
+    }
 
     fn appended(sessions: u32, dropped: u32) -> ShardResponse {
         ShardResponse {
@@ -278,7 +249,7 @@ mod tests {
         let responses = [appended(1, 0), appended(0, 0), appended(0, 1)];
         assert_eq!(first.commands.len(), 3);
         assert_eq!(
-            first.acks.untaken(&responses).to_vec(),
+            uptakes(&first, &responses),
             [('b', Uptake::QueuesFull), ('c', Uptake::QueuesFull)]
         );
     }
@@ -290,7 +261,7 @@ mod tests {
             proposal.commands.push(ShardCommand::default());
             proposal.begin(ticket);
             match ticket {
-                1 => proposal.mark_last_as_direct(),
+                1 => proposal.set_keeper(Keeper::Receiver),
                 3 => {
                     proposal.commands.push(ShardCommand::default());
                     proposal.extend_last();
@@ -307,7 +278,7 @@ mod tests {
             appended(0, 0),
         ];
         assert_eq!(
-            proposal.acks.untaken(&responses).to_vec(),
+            uptakes(&proposal, &responses),
             [(0, Uptake::QueuesFull), (4, Uptake::Unmatched)]
         );
         assert!(!proposal.acks.evaluate(&responses).failed);

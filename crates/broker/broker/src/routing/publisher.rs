@@ -35,6 +35,7 @@ use crate::routing::receipts::{id_of, only_destination, reports_unmatched};
 use crate::routing::route_cache::RouteCache;
 use crate::routing::router::Route;
 use crate::routing::share::{MemberRoute, ShareGroup};
+use crate::routing::untaken::{Forwarded, Keeper};
 
 /// The maximum number of routes that one publisher caches.
 const ROUTES_MAX: u32 = 1024;
@@ -87,12 +88,24 @@ impl<T> Outgoing<T> {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub(crate) struct Routed {
     /// Number of shards and nodes that have to answer before the message is acknowledged.
     pub(crate) destinations: usize,
     /// Whether there is a matching subscription.
     pub(crate) matched: bool,
+    /// Set if the message went to other nodes, and a shard may give it back.
+    pub(crate) forwarded: Option<Forwarded>,
+}
+
+impl Routed {
+    fn new(destinations: usize, matched: bool) -> Self {
+        Self {
+            destinations,
+            matched,
+            forwarded: None,
+        }
+    }
 }
 
 /// A message while it is being routed, and the destinations that have to answer.
@@ -102,19 +115,29 @@ struct PendingRoute<T> {
     source: Option<OutboxId>,
     shards: SmallVec<ShardId, 4>,
     nodes: SmallVec<NodeId, 4>,
-    /// A member of a shared subscription on this node has it.
-    is_taken: bool,
+    keeper: Keeper,
 }
 
 impl<T> PendingRoute<T> {
     fn new(message: LiveMessage, ticket: T, source: Option<OutboxId>) -> Self {
         Self {
+            keeper: match source {
+                Some(_) => Keeper::Nobody,
+                None if message.retain => Keeper::Retained,
+                None => Keeper::Publisher,
+            },
             message,
             ticket,
             source,
             shards: SmallVec::new(),
             nodes: SmallVec::new(),
-            is_taken: false,
+        }
+    }
+
+    /// Records that a receiver has the message which does not depend on room in a queue.
+    fn note_taken(&mut self) {
+        if self.keeper != Keeper::Nobody {
+            self.keeper = Keeper::Receiver;
         }
     }
 }
@@ -218,10 +241,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             return self.publish_anywhere(dispatcher, (message, route), ticket, source);
         }
         self.local.push(dispatcher, &self.client, route, message);
-        Routed {
-            destinations: 0,
-            matched: true,
-        }
+        Routed::new(0, true)
     }
 
     /// Like `publish`, for a message that may go to shards, other nodes or groups.
@@ -241,26 +261,22 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         {
             let mut pending = PendingRoute::new(message, ticket, source);
             self.queue_in(dispatcher, &mut pending, shard, tracking, true);
-            return Routed {
-                destinations: 1,
-                matched: !route.is_empty(),
-            };
+            return Routed::new(1, !route.is_empty());
         }
         if route.is_empty() {
-            return Routed {
-                destinations: 0,
-                matched: false,
-            };
+            return Routed::new(0, false);
         }
         let mut pending = PendingRoute::new(message, ticket, source);
         let above_0 = pending.message.qos > QoS::AtMostOnce;
         if above_0 {
-            // If the only shard has no room, the message is refused, and not counted as dropped.
+            if route.has_live_taker(&self.client) || route.streams.iter().any(|stream| !stream.is_group()) {
+                pending.note_taken();
+            }
+            // Before protocol 10, only a message's only destination could give it back.
             let is_only_destination = route.shards.len() == 1
                 && tracking == Tracking::None
-                && (self.keeps_refused() || dispatcher.cluster.room().fair_share().is_some())
-                && route.has_only_queues()
-                && !pending.message.retain;
+                && pending.keeper == Keeper::Publisher
+                && route.has_only_queues();
             for shard in &route.shards {
                 self.queue_in(dispatcher, &mut pending, *shard, tracking, is_only_destination);
             }
@@ -274,24 +290,21 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         for group in &route.groups {
             self.share(dispatcher, &mut pending, group, SmallVec::new());
         }
-        let destinations = pending.shards.len() + pending.nodes.len();
-        // A retained message is stored even if no absent session has room for it.
-        let is_stored_apart = pending.message.retain && dispatcher.cluster.room().fair_share().is_some();
-        if route.is_live || !pending.nodes.is_empty() || pending.is_taken || is_stored_apart {
+        let mut routed = Routed::new(pending.shards.len() + pending.nodes.len(), true);
+        if pending.keeper != Keeper::Publisher {
             for proposal in &mut self.outgoing.proposals {
                 if pending.shards.contains(&proposal.shard) {
-                    proposal.mark_last_as_direct();
+                    proposal.set_keeper(pending.keeper);
                 }
             }
+        } else if !pending.shards.is_empty() && !pending.nodes.is_empty() {
+            routed.forwarded = Some((pending.message.publication.topic().clone(), Arc::clone(&route)));
         }
         let is_new = || source.is_none_or(|source| dispatcher.outbox_dedup.is_new(source));
         if route.has_subscribers() && is_new() {
             self.local.push(dispatcher, &self.client, route, pending.message);
         }
-        Routed {
-            destinations,
-            matched: true,
-        }
+        routed
     }
 
     /// Gives a delayed message to the shard of its topic, which publishes it when it is due.
@@ -309,10 +322,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             is_restored: false,
         });
         self.propose(&mut pending, shard, |_| Some(cluster::command(command)));
-        Routed {
-            destinations: pending.shards.len(),
-            matched: true,
-        }
+        Routed::new(pending.shards.len(), true)
     }
 
     /// The route of a topic, as far as this node knows it.
@@ -339,7 +349,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             repeatable_command = id_of(&pending.message.publication).map(|id| cluster::hash_of(&id));
         }
         let append = cluster::command(Command::Append(proto::Append {
-            is_returnable: self.keeps_refused(),
+            is_returnable: self.fence.as_ref().is_some_and(|fence| fence.keeps_refused),
             repeatable_command,
             tracking: tracking.into(),
             times_waiting: tracking != Tracking::None,
@@ -348,10 +358,6 @@ impl<T: Copy + Send + 'static> Publisher<T> {
             ..self.append(dispatcher, pending)
         }));
         self.propose(pending, shard, |_| Some(append));
-    }
-
-    fn keeps_refused(&self) -> bool {
-        self.fence.as_ref().is_some_and(|fence| fence.keeps_refused)
     }
 
     fn append(&self, dispatcher: &Dispatcher, pending: &PendingRoute<T>) -> proto::Append {
@@ -364,10 +370,10 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 .map_or(0, |source| cluster::source_number(source.number)),
             source_gaps: pending.source.and_then(OutboxId::source_gaps),
             allows_window: true,
-            // A message from an outbox was acknowledged earlier, so it has to be stored.
-            fair_share: match pending.source {
-                Some(_) => None,
-                None => dispatcher.cluster.room().fair_share().map(Box::new),
+            if_untaken: proto::IfUntaken::from(pending.keeper).into(),
+            fair_share: match pending.keeper {
+                Keeper::Nobody => None,
+                _ => dispatcher.cluster.room().fair_share().map(Box::new),
             },
             ..proto::Append::default()
         }
@@ -596,8 +602,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                         if let Some(source) = pending.source {
                             dispatcher.outbox_dedup.share_taken(source, &group.name);
                         }
-                        pending.is_taken = true;
-                        return;
+                        return pending.note_taken();
                     }
                     except.push(chosen.client);
                 }
@@ -640,6 +645,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let Some(batch) = self.batch_for(dispatcher, pending, node) else {
             return;
         };
+        pending.note_taken();
         batch.messages.push(proto::ForwardMessage {
             only_client: client.to_string(),
             share_filter: group.name.to_string(),

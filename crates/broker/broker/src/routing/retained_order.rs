@@ -32,8 +32,9 @@ use crate::routing::lookup::{LookedUp, look_up};
 use crate::routing::message::from_stored;
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
-use crate::routing::proposal::{Uptake, is_fenced, is_rejected};
+use crate::routing::proposal::{is_fenced, is_rejected};
 use crate::routing::registry::Registry;
+use crate::routing::untaken::Uptake;
 
 /// Lane for all retained messages to another node, which keeps them in order.
 const LANE: &str = "retained";

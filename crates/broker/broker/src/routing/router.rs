@@ -47,8 +47,9 @@ pub(crate) struct Route {
     /// The route that includes fleets, present only if `subscribers` omits one. The first QoS 0
     /// message fills it.
     with_fleets: Option<OnceLock<Arc<Route>>>,
-    /// Whether one of `subscribers` has no persistent session, and so gets every QoS directly.
-    pub(crate) is_live: bool,
+    /// Whether one of `subscribers` is a client without a persistent session, and so gets every QoS
+    /// directly.
+    is_live: bool,
     pub(crate) groups: Vec<GroupRoute>,
     /// The streams that store the topic, other than the backlogs of `groups`.
     pub(crate) streams: Vec<Arc<Stream>>,
@@ -61,6 +62,11 @@ pub(crate) struct Route {
 }
 
 impl Subscriber {
+    /// Whether this is a client without a persistent session. A watch has no client id.
+    fn is_live(&self) -> bool {
+        !self.persistent && !self.mailbox.client.is_empty()
+    }
+
     /// Returns the options for this publisher's messages, or `None` if No Local excludes them. A
     /// client id stands for the same client on every connection. [MQTT-3.8.3-3]
     pub(crate) fn granted(&self, publisher: &str) -> Option<&Arc<DeliveryOptions>> {
@@ -109,6 +115,12 @@ impl Route {
         self.is_partial && qos > QoS::AtMostOnce
             || self.queue_copies(qos) > 0
             || self.streams_for(qos).next().is_some()
+    }
+
+    /// Whether a client on this node gets a publisher's messages above QoS 0 without a shard.
+    pub(crate) fn has_live_taker(&self, publisher: &str) -> bool {
+        let mut live = self.subscribers.iter().filter(|subscriber| subscriber.is_live());
+        live.any(|subscriber| subscriber.granted(publisher).is_some())
     }
 
     /// Whether a message above QoS 0 goes only to the queues of persistent sessions.
@@ -184,7 +196,7 @@ impl Router {
             }
         }
         route.is_partial |= route.is_paused_for_growth();
-        route.is_live = route.subscribers.iter().any(|subscriber| !subscriber.persistent);
+        route.is_live = route.subscribers.iter().any(Subscriber::is_live);
         route
     }
 

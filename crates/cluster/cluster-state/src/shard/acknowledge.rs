@@ -6,6 +6,7 @@
 
 use cluster_proto::{Acknowledge, ReceiptKind, Receive, ShardResponse, Tracking};
 
+use super::session::SessionId;
 use super::{ApplyContext, Effect, ShardState, answer};
 
 impl ShardState {
@@ -21,9 +22,18 @@ impl ShardState {
             Ok(id) => id,
             Err(reason) => return answer::rejected(reason),
         };
+        if let Some(holds_denied) = command.holds_denied {
+            self.note_denied(context, id, holds_denied);
+        }
         let mut outcomes = command.outcomes();
         for range in &command.ranges {
             let outcome = outcomes.next().unwrap_or(ReceiptKind::Delivered);
+            if matches!(outcome, ReceiptKind::Delivered | ReceiptKind::Refused)
+                && let Some((_, session)) = self.sessions.get_mut(id)
+            {
+                session.queue.note_sent(range.first..=range.last);
+                self.sessions.queue_changed(id);
+            }
             while let Some((sequence, delivery)) = self
                 .sessions
                 .get(id)
@@ -33,6 +43,17 @@ impl ShardState {
             }
         }
         answer::done()
+    }
+
+    /// Records whether the connection holds back messages that the access rules deny.
+    fn note_denied(&mut self, context: &ApplyContext, id: SessionId, holds_denied: bool) {
+        if self.keeps_messages()
+            && let Some((_, session)) = self.sessions.get_mut(id)
+            && holds_denied != (session.denied_since_ms > 0)
+        {
+            session.denied_since_ms = if holds_denied { context.now_ms } else { 0 };
+            self.sessions.session_changed(id);
+        }
     }
 
     /// Records PUBRECs. The client has these messages, whether or not a PUBCOMP follows.
@@ -51,6 +72,7 @@ impl ShardState {
                 break;
             };
             session.queue.receive(sequence);
+            session.queue.note_sent(sequence..=sequence);
             if let Some((_, delivery)) = session.queue.first_in(sequence..=sequence)
                 && delivery.is_tracked()
                 && delivery.received()

@@ -28,10 +28,18 @@ pub(super) fn appended(sessions: u32, dropped: u32) -> ShardResponse {
     }))
 }
 
+/// The answer of a backlog that refuses this many messages.
+pub(super) fn without_room(count: u32) -> ShardResponse {
+    of(Response::Appended(Appended {
+        without_room: count,
+        ..Appended::default()
+    }))
+}
+
 /// Whether a message had receivers, and none of them has taken it.
 pub(super) fn is_untaken(response: &ShardResponse) -> bool {
     matches!(&response.response, Some(Response::Appended(counts))
-        if counts.sessions == 0 && counts.dropped + counts.above_share > 0)
+        if counts.sessions == 0 && counts.dropped + counts.without_room > 0)
 }
 
 pub(super) fn rejected(reason: Reason) -> ShardResponse {

@@ -11,34 +11,38 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    Append, Appended, FairShare, Publication, ReceiptKind, ShardResponse, Tracking, rejected::Reason,
+    Append, Appended, IfUntaken, Publication, ReceiptKind, ShardResponse, Tracking, rejected::Reason,
     shard_response::Response,
 };
 
 use super::deadlines::Due;
+use super::growth::final_limits;
 use super::messages::{is_past, size_of};
 use super::queue::DeliveryOptions;
-use super::session::{Options, SessionId};
+use super::session::{Options, SessionId, StoredSession};
 use super::sources::SourceCommand;
 use super::tick::sweep_after;
 use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer, record};
 
+/// The most deliveries that make room for one message. A limit that is far below a queue's length is
+/// reached over many messages.
+const DISPLACED_MAX: u32 = 10_000;
+
 /// A subscription that matches the message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Match {
-    session: SessionId,
-    options: Options,
+    pub(super) session: SessionId,
+    pub(super) options: Options,
 }
 
 impl ShardState {
     pub(super) fn append(
         &mut self,
         context: &ApplyContext,
-        command: Append,
+        mut command: Append,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        let tracking = command.tracking();
-        let Some(publication) = command.publication.filter(record::is_storable) else {
+        let Some(publication) = command.publication.take().filter(record::is_storable) else {
             return answer::malformed();
         };
         let all = command.only_client.is_empty();
@@ -73,49 +77,78 @@ impl ShardState {
         let is_barred = command
             .repeatable_command
             .is_some_and(|key| self.leave_out_barred(key, context.now_ms, &mut matches));
-        let above_share = match &command.fair_share {
-            Some(share) => self.above_share(&matches, size_of(&publication), share),
-            None => Vec::new(),
+        let response = if is_barred && matches.is_empty() {
+            answer::appended(0, 0)
+        } else if command.is_only_destination && command.tracking() != Tracking::None && matches.is_empty() {
+            self.report_unmatched(context, publication, effects);
+            answer::appended(0, 0)
+        } else {
+            self.append_to(context, command, publication, &matches, effects)
         };
-        let options = AppendOptions {
-            share: (!all && !command.retained).then_some(command.share_filter.as_str()),
+        self.matches = matches;
+        response
+    }
+
+    /// Queues a message for the matching sessions that have room, or returns it.
+    fn append_to(
+        &mut self,
+        context: &ApplyContext,
+        command: Append,
+        publication: Publication,
+        matches: &[Match],
+        effects: &mut Vec<Effect>,
+    ) -> ShardResponse {
+        let if_untaken = if self.keeps_messages() {
+            command.if_untaken()
+        } else {
+            IfUntaken::Drop
+        };
+        let size = size_of(&publication);
+        let mut options = AppendOptions {
+            share: (!command.only_client.is_empty() && !command.retained)
+                .then_some(command.share_filter.as_str()),
             retained: command.retained,
             is_borrowed: command.is_borrowed,
             allows_window: command.allows_window,
             copy_per_identifier: command.copy_per_identifier,
             times_waiting: command.times_waiting,
-            tracking,
-            above_share: &above_share,
+            tracking: command.tracking(),
+            without_room: &[],
+            may_overdraw: if_untaken == IfUntaken::Overdraw,
         };
+        // These are found before any queue changes, because that changes the shares, and each
+        // replica visits the sessions in another order.
+        let lacks_room = |id: &SessionId| match if_untaken {
+            // A queue at its final limit drops the message by itself, with that reason.
+            IfUntaken::Skip => !matches!(self.fit(*id, size, options), Fit::Full),
+            _ if command.is_borrowed && self.keeps_messages() => false,
+            _ => self.lacks_room(*id, size, command.fair_share.as_deref()),
+        };
+        let without_room = Vec::from_iter(matches.iter().map(|found| found.session).filter(lacks_room));
+        options.without_room = &without_room;
         let is_expired = is_past(publication.expires_at_ms, context.now_ms);
+        let may_be_refused =
+            command.is_returnable || if_untaken == IfUntaken::Return && !without_room.is_empty();
         let is_refused_by_all =
-            command.is_returnable && !is_expired && self.is_refused_by_all(&matches, &publication, options);
-        let mut counts = if is_barred && matches.is_empty() {
-            Appended::default()
-        } else if command.is_only_destination && tracking != Tracking::None && matches.is_empty() {
-            self.report_unmatched(context, publication, effects);
-            Appended::default()
-        } else if command.is_only_destination && !matches.is_empty() && above_share.len() == matches.len() {
-            Appended {
-                above_share: above_share.len() as u32,
-                ..Appended::default()
-            }
-        } else if command.is_only_destination && is_refused_by_all {
-            Appended {
-                dropped: 1,
-                ..Appended::default()
-            }
-        } else {
+            may_be_refused && !is_expired && self.is_refused_by_all(matches, size, options);
+        if if_untaken == IfUntaken::Return && is_refused_by_all {
+            let append = Append {
+                publication: Some(publication),
+                ..command
+            };
+            return self.returned(context, append, matches, &without_room);
+        }
+        let refusal = self.refusal_before_protocol_10(&command, matches, &without_room, is_refused_by_all);
+        let mut counts = refusal.unwrap_or_else(|| {
             // Sessions match in a different order on each replica, so receipts are collected and
             // sorted. That began with cluster protocol 6, which `allows_window` implies. Even an
             // untracked message can cause receipts, by displacing tracked ones.
             self.unsorted_receipts = command.allows_window.then(Vec::new);
-            let counts = self.deliver(context, publication, &matches, options, effects);
+            let counts = self.deliver(context, publication, matches, options, effects);
             self.release_receipts(effects);
             counts
-        };
+        });
         counts.are_absent = is_refused_by_all && !matches.iter().any(|found| self.is_queuing_online(found));
-        self.matches = matches;
         answer::of(Response::Appended(counts))
     }
 
@@ -146,33 +179,18 @@ impl ShardState {
     }
 
     /// Whether a message is meant for queues, and none of them has room or can make any.
-    fn is_refused_by_all(
-        &self,
-        matches: &[Match],
-        publication: &Publication,
-        options: AppendOptions<'_>,
-    ) -> bool {
-        let size = size_of(publication);
+    fn is_refused_by_all(&self, matches: &[Match], size: u64, options: AppendOptions<'_>) -> bool {
         let mut receivers = matches.iter().filter(|found| found.options.qos > 0).peekable();
         receivers.peek().is_some()
             && receivers.all(|found| {
-                options.above_share.binary_search(&found.session).is_ok()
-                    || matches!(self.room_for(found.session, size, options), QueueRoom::Full)
+                options.lacks_room(found.session)
+                    || matches!(self.fit(found.session, size, options), Fit::Full)
             })
     }
 
-    fn is_queuing_online(&self, found: &Match) -> bool {
+    pub(super) fn is_queuing_online(&self, found: &Match) -> bool {
         let session = self.sessions.get(found.session);
         found.options.qos > 0 && session.is_some_and(|session| session.connected)
-    }
-
-    /// The matching sessions that are above their share. They are found before any queue changes,
-    /// because that changes the shares, and each replica visits the sessions in another order.
-    fn above_share(&self, matches: &[Match], size: u64, share: &FairShare) -> Vec<SessionId> {
-        let sessions = matches.iter().map(|found| found.session);
-        sessions
-            .filter(|id| self.is_above_share(*id, size, share))
-            .collect()
     }
 
     /// Finds the non-shared subscriptions that match a message, grouped by session. The order of
@@ -231,9 +249,10 @@ impl ShardState {
             let queued = if is_past(publication.expires_at_ms, context.now_ms) {
                 self.count_dropped(session, DropReason::Expired, 1, effects);
                 Err(ReceiptKind::Expired)
-            } else if options.above_share.binary_search(&session).is_ok() {
+            } else if options.lacks_room(session) && !self.may_overdraw(session, options) {
                 self.count_dropped(session, DropReason::NoRoom, 1, effects);
-                counts.above_share += 1;
+                self.miss(session, effects);
+                counts.without_room += u32::from(!self.keeps_messages());
                 Err(ReceiptKind::NoRoom)
             } else {
                 self.enqueue(
@@ -266,6 +285,10 @@ impl ShardState {
         counts
     }
 
+    fn may_overdraw(&self, id: SessionId, options: AppendOptions<'_>) -> bool {
+        options.may_overdraw && self.sessions.get(id).is_some_and(StoredSession::may_overdraw)
+    }
+
     /// Queues the message for one session. Returns its sequence number, or `None` if there is no
     /// room.
     #[expect(
@@ -287,6 +310,7 @@ impl ShardState {
         let dropped_before = counts.dropped;
         if !options.is_borrowed && !self.make_room(context, id, size, options, counts, effects) {
             counts.dropped += 1;
+            self.miss(id, effects);
             return None;
         }
         let mut ids = identifiers(of_session);
@@ -299,6 +323,7 @@ impl ShardState {
             subscription_ids: &ids,
         };
         let (client, session) = self.sessions.get_mut(id)?;
+        session.note_overdraft(size, !options.lacks_room(id));
         let first = session.queue.next_sequence();
         if options.copy_per_identifier && ids.len() > 1 {
             // The copies share the room that was made for one.
@@ -372,40 +397,48 @@ impl ShardState {
         counts: &mut Appended,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        let mut displaced = 0;
         loop {
-            match self.room_for(id, size, options) {
-                QueueRoom::Free => return true,
-                QueueRoom::Full => return false,
-                QueueRoom::AfterDropping(sequence, message) => {
+            match self.fit(id, size, options) {
+                Fit::Free => return true,
+                Fit::Full => return false,
+                Fit::AfterDropping(..) if displaced == DISPLACED_MAX && self.keeps_messages() => return true,
+                Fit::AfterDropping(sequence, message) => {
+                    if self.keeps_messages()
+                        && let Some((_, session)) = self.sessions.get_mut(id)
+                    {
+                        session.queue.add_gap(sequence, 1);
+                    }
                     self.finish(context, id, sequence, message, ReceiptKind::QueueFull, effects);
                     counts.dropped += 1;
+                    displaced += 1;
                 }
             }
         }
     }
 
     #[inline]
-    fn room_for(&self, id: SessionId, size: u64, options: AppendOptions<'_>) -> QueueRoom {
+    fn fit(&self, id: SessionId, size: u64, options: AppendOptions<'_>) -> Fit {
         let Some(session) = self.sessions.get(id) else {
-            return QueueRoom::Full;
+            return Fit::Full;
         };
         let window = if options.allows_window { session.window } else { 0 };
-        let limits = session.limits_with_window(window);
+        let limits = final_limits(session.limits_with_window(window), self.queue_room.as_ref());
         if limits.has_room(&session.queue, 1, size) {
-            return QueueRoom::Free;
+            return Fit::Free;
         }
         if !limits.drop_oldest || (limits.bytes_max != 0 && size > limits.bytes_max) {
-            return QueueRoom::Full;
+            return Fit::Full;
         }
         match session.queue.droppable(session.connected, window) {
-            Some((sequence, delivery)) => QueueRoom::AfterDropping(sequence, delivery.message()),
-            None => QueueRoom::Full,
+            Some((sequence, delivery)) => Fit::AfterDropping(sequence, delivery.message()),
+            None => Fit::Full,
         }
     }
 }
 
-/// The room that a queue has for a new message.
-enum QueueRoom {
+/// The way in which a new message fits the final limits of a queue.
+enum Fit {
     Free,
     Full,
     /// The delivery with this sequence number and message has to go first.
@@ -427,8 +460,16 @@ struct AppendOptions<'a> {
     times_waiting: bool,
     copy_per_identifier: bool,
     tracking: Tracking,
-    /// The sessions that are left out because of their fair share, sorted.
-    above_share: &'a [SessionId],
+    /// The sessions that have outgrown the room or are above their fair share, sorted.
+    without_room: &'a [SessionId],
+    /// The message was acknowledged earlier.
+    may_overdraw: bool,
+}
+
+impl AppendOptions<'_> {
+    fn lacks_room(&self, session: SessionId) -> bool {
+        self.without_room.binary_search(&session).is_ok()
+    }
 }
 
 /// Subscription identifiers of all matching subscriptions. [MQTT-3.3.4-3]

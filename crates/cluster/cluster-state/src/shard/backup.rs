@@ -16,6 +16,7 @@ use super::answer::appended;
 use super::connect::after;
 use super::deadlines::Due;
 use super::dormant::{DORMANT_MS, if_woken};
+use super::growth::final_limits;
 use super::messages::{is_past, size_of};
 use super::queue::{DeliveryOptions, Queue};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
@@ -164,6 +165,7 @@ impl ShardState {
             user: command.user.as_str().into(),
             expiry_s: command.session_expiry_s,
             expires_at_ms,
+            left_at_ms: self.leaving_time_ms(context.now_ms),
             limits: QueueLimits {
                 messages_max: command.queue_messages_max,
                 bytes_max: command.queue_bytes_max,
@@ -236,7 +238,9 @@ impl ShardState {
         // After its PUBREC, only the PUBREL is left to send, so the expiry of the message no longer
         // matters.
         let is_expired = is_past(expires_at_ms, context.now_ms) && !command.received;
-        if is_expired || !session.has_room(1, size) {
+        if is_expired
+            || !final_limits(session.limits, self.queue_room.as_ref()).has_room(&session.queue, 1, size)
+        {
             let outcome = if is_expired {
                 ReceiptKind::Expired
             } else {

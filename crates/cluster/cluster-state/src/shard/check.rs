@@ -28,7 +28,7 @@ impl ShardState {
         self.origins.check()?;
         self.partitions.check()?;
         self.check_pinned_bytes()?;
-        self.check_near_limit()?;
+        self.check_long_queues()?;
         self.check_room()?;
         self.check_totals()
     }
@@ -196,15 +196,11 @@ impl ShardState {
         })
     }
 
-    fn check_near_limit(&self) -> Result<(), String> {
-        let near = self
-            .sessions
-            .iter()
-            .filter(|(_, _, session)| session.is_near_limit());
-        let expected = near.count() as u64;
-        let counted = self.queues_near_limit();
-        require(counted == expected, || {
-            format!("{counted} queues near their limit, expected {expected}")
+    fn check_long_queues(&self) -> Result<(), String> {
+        let long = self.sessions.iter().filter(|(_, _, session)| session.is_long());
+        let expected: BTreeSet<_> = long.map(|(_, id, _)| id).collect();
+        require(*self.sessions.long() == expected, || {
+            format!("long queues {:?}, expected {expected:?}", self.sessions.long())
         })
     }
 

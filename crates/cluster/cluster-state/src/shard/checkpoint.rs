@@ -101,6 +101,7 @@ impl ShardState {
         #[rustfmt::skip]
         let Self {
             applied, last_epoch, downtime_until_ms, sources, assignments, origins, receipt_turns, fences, bars,
+            downtime_ms, queue_room,
             // These have a `Kind` of their own.
             outbox, deferred, timers, partitions, announcements, sessions: _, messages: _, retained: _,
             // A restore rebuilds these.
@@ -112,6 +113,8 @@ impl ShardState {
             applied: Some(applied.encode()),
             last_epoch: *last_epoch,
             downtime_until_ms: *downtime_until_ms,
+            downtime_ms: *downtime_ms,
+            queue_room: queue_room.clone(),
             next_outbox_number: outbox.next_number(),
             outbox_overtaken_to: outbox.overtaken_to(),
             sources: sources.encode(),
@@ -206,6 +209,8 @@ impl RecordsByKind {
             applied: shard.applied.map(MessageId::decode).unwrap_or_default(),
             last_epoch: shard.last_epoch,
             downtime_until_ms: shard.downtime_until_ms,
+            downtime_ms: shard.downtime_ms,
+            queue_room: shard.queue_room,
             outbox: Outbox::restore(shard.next_outbox_number, shard.outbox_overtaken_to),
             deferred: Outbox::restore(shard.receipts.saturating_add(1), 0),
             sources: Sources::restore(shard.sources),
@@ -279,6 +284,8 @@ impl ShardState {
             will_due_ms: record.will_due_ms,
             window: record.window,
             last_disconnect: record.last_disconnect,
+            left_at_ms: record.left_at_ms,
+            denied_since_ms: record.denied_since_ms,
             presence: record.presence,
             is_absence_reported: record.is_absence_reported,
             limits: QueueLimits {
@@ -308,12 +315,17 @@ impl ShardState {
         Ok((id, rest))
     }
 
-    fn restore_queue(&mut self, key: &[u8], record: QueueRecord) -> Result<(), RestoreError> {
+    fn restore_queue(&mut self, key: &[u8], mut record: QueueRecord) -> Result<(), RestoreError> {
         let (id, _) = self.session_of_key(key)?;
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return Ok(());
         };
-        session.queue = Queue::restore(record.next_sequence, record.sent_before, record.subscription_ids);
+        session.queue = Queue::restore(
+            record.next_sequence,
+            record.sent_before,
+            std::mem::take(&mut record.subscription_ids),
+        );
+        session.queue.restore_shortage(&record);
         session.sweep = Sweep {
             due_ms: record.sweep_at_ms,
             last_ms: record.swept_at_ms,

@@ -332,9 +332,11 @@ impl ShardState {
         effects: &mut Vec<Effect>,
     ) {
         self.forget_connection(id, sent_before);
+        let left_at_ms = self.leaving_time_ms(context.now_ms);
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };
+        session.left_at_ms = left_at_ms;
         if session.expiry_s == 0 {
             return self.end(context, id, EndReason::Disconnected, effects);
         }
@@ -507,15 +509,14 @@ pub(super) fn connected(
     previous: Option<Owner>,
 ) -> Connected {
     let subscription = |(filter, options): (&Arc<str>, &super::session::Options)| options.with_filter(filter);
+    let first = session.queue.first_sequence();
     Connected {
         epoch: session.owner.epoch,
         session_present,
         previous,
         subscriptions: session.subscriptions.iter().map(subscription).collect(),
-        first_sequence: session.queue.first_sequence(),
+        first_sequence: first.saturating_sub(session.queue.missed_before(first)),
         next_sequence: session.queue.next_sequence(),
-        acknowledged: session.queue.gaps(),
-        received: session.queue.received(),
         inbound_packet_ids: session.inbound.keys().copied().map(u32::from).collect(),
         sent_before: session.queue.sent_before(),
         outbox_number: 0,
@@ -524,6 +525,7 @@ pub(super) fn connected(
         streams: session.positions(),
         disconnected_at_ms: session.last_disconnect.as_ref().map(|last| last.at_ms),
         is_announced: false,
+        denied_since_ms: Some(session.denied_since_ms).filter(|since_ms| *since_ms > 0),
     }
 }
 

@@ -179,17 +179,6 @@ impl Deliveries {
         })
     }
 
-    /// Number of deliveries from this sequence number on.
-    pub(crate) fn count_from(&self, sequence: u64) -> usize {
-        let number = sequence / CHUNK;
-        let (Ok(place) | Err(place)) = self.find(number);
-        let rest = self.chunks.range(place..).map(|chunk| {
-            let (Ok(before) | Err(before)) = chunk.find(sequence % CHUNK);
-            chunk.deliveries.len() - if chunk.number == number { before } else { 0 }
-        });
-        rest.sum()
-    }
-
     /// The sequence number of the delivery at a position in the queue, starting at 0.
     pub(crate) fn sequence_at(&self, mut place: usize) -> Option<u64> {
         for chunk in &self.chunks {
@@ -355,7 +344,6 @@ mod tests {
                 prop_assert!(found.eq(expected));
                 prop_assert_eq!((deliveries.len(), deliveries.first()), (model.len(), model.keys().next().copied()));
                 prop_assert_eq!(deliveries.get_mut(first).is_some(), model.contains_key(&first));
-                prop_assert_eq!(deliveries.count_from(first), model.range(first..).count());
                 let place = model.range(..first).count();
                 prop_assert_eq!(deliveries.sequence_at(place), model.range(first..).next().map(|(sequence, _)| *sequence));
                 prop_assert!(deliveries.chunks.iter().all(|chunk| !chunk.deliveries.is_empty()));

@@ -25,6 +25,9 @@ impl ShardState {
             return;
         }
         self.downtime_until_ms = downtime.until_ms;
+        if self.keeps_messages() {
+            self.downtime_ms += downtime.until_ms - from_ms;
+        }
         self.dirty = true;
         let running = self
             .deadlines

@@ -212,6 +212,6 @@ pub enum DropReason {
     SessionEnded,
     /// The rules or the packet size of all members of a group forbid the message.
     Declined,
-    /// Room was tight, and the absent session held more than its fair share.
+    /// The queue had outgrown the room, or was above its fair share.
     NoRoom,
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_proto::{Amount, FairShare};
+use cluster_proto::FairShare;
 
 use super::ShardState;
 use super::session::{SessionId, space_of};
@@ -64,20 +64,5 @@ impl ShardState {
         let holders = self.sessions.holders();
         let parts = holders.parts(client, !session.is_holder(), share.has_tenants);
         session.queue.bytes() + size > share.bytes / parts || session.queue.len() >= share.messages / parts
-    }
-
-    /// Counts the subscriptions that queue messages of a topic. The bytes are those that the queues
-    /// within their share would take of a message of this size.
-    pub fn receivers(&self, topic: &str, size: u64, share: Option<&FairShare>) -> Amount {
-        let mut amount = Amount::default();
-        self.filters.for_each_match(topic, |subscribers| {
-            for (id, _) in subscribers.iter().filter(|(_, options)| options.qos > 0) {
-                amount.count += 1;
-                if share.is_none_or(|share| !self.is_above_share(id, size, share)) {
-                    amount.bytes += size;
-                }
-            }
-        });
-        amount
     }
 }

@@ -4,9 +4,15 @@
 use cluster_proto::Size;
 
 use super::record::Kind;
-use super::surplus::{MESSAGE_BYTES, REFERENCE_BYTES};
 use super::{Partition, ShardState};
+use crate::MetaState;
 
+/// Memory of one reference to a message in a long queue.
+pub const REFERENCE_BYTES: u64 = 17;
+/// Memory of one message without its body, including its location on disk.
+const MESSAGE_BYTES: u64 = 61;
+/// Memory of the map entries that find a message by its hash.
+const DIGEST_BYTES: u64 = 200;
 /// The cost of each item beyond its topic, properties and payload.
 const MESSAGE: Size = Size::new(80, MESSAGE_BYTES);
 const REFERENCE: Size = Size::new(8, REFERENCE_BYTES);
@@ -21,6 +27,14 @@ const TIMER: Size = Size::new(120, 250);
 const FILTER_COPIES: u64 = 3;
 /// The cost of each new byte that stays in memory, including a checkpoint's copies.
 const NEW_BYTE: Size = Size::new(1, 3);
+/// A route of the meta group, or a member of a shared subscription.
+const ROUTE: Size = Size::new(50, 250);
+/// Each byte of its filter and client id. The state store of the meta group does not pack records.
+const ROUTE_BYTE: Size = Size::new(3, 2);
+/// The disk space for removing such a byte: the log, a checkpoint's journal, and rewritten pages.
+const ROUTE_REMOVAL: Size = Size::new(4, 0);
+/// The cost of each new byte of a route, including the copies on the subscriber's node.
+const NEW_ROUTE_BYTE: Size = Size::new(4, 7);
 
 /// A kind of new data that stays in the memory of every replica.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +62,19 @@ impl Item {
         let copies = (SUBSCRIPTION + NEW_BYTE.times(filter.len() as u64)).times(FILTER_COPIES);
         copies + FILTER_LEVEL.times(filter.split('/').count() as u64)
     }
+
+    /// The most room that a new subscription of any session needs for its route to a node, or for
+    /// its membership in a shared subscription.
+    pub fn route_cost(filter: &str, client: &str) -> Size {
+        let bytes = NEW_ROUTE_BYTE.times((filter.len() + client.len()) as u64);
+        // The levels are in the meta group's tree, and in the router's.
+        bytes + (ROUTE + FILTER_LEVEL.times(filter.split('/').count() as u64)).times(2)
+    }
+}
+
+/// The room that a queue takes, if it shares no body with another.
+pub(super) fn queue_cost(messages: u64, bytes: u64) -> Size {
+    (MESSAGE + REFERENCE).times(messages) + Size::new(bytes, 0)
 }
 
 /// The size of stored data by kind.
@@ -86,7 +113,7 @@ impl Footprint {
         self.kinds().into_iter().map(|(_, size)| size).sum()
     }
 
-    /// Adds the data of another shard.
+    /// Adds the data of another Raft group.
     pub fn add(&mut self, other: &Self) {
         *self = Self {
             queues: self.queues + other.queues,
@@ -99,7 +126,27 @@ impl Footprint {
     }
 }
 
+impl MetaState {
+    /// The size of the routes and the members of shared subscriptions. They count as sessions.
+    pub fn footprint(&self) -> Footprint {
+        let routes = self.route_totals();
+        let stored = ROUTE.times(routes.count) + ROUTE_BYTE.times(routes.bytes);
+        Footprint {
+            sessions: stored + FILTER_LEVEL.times(routes.levels),
+            removal_bytes: (ROUTE.times(routes.count) + ROUTE_REMOVAL.times(routes.bytes)).disk_bytes,
+            ..Footprint::default()
+        }
+    }
+}
+
 impl ShardState {
+    /// Memory used by queued messages, without their bodies.
+    pub fn index_bytes(&self) -> u64 {
+        self.totals.queued_messages * REFERENCE_BYTES
+            + (self.messages.len() as u64 - self.timers.all.count) * MESSAGE_BYTES
+            + self.messages.digests.len() as u64 * DIGEST_BYTES
+    }
+
     /// The size of this shard's data.
     pub fn footprint(&self) -> Footprint {
         let totals = self.totals();

@@ -6,6 +6,7 @@
 //! The state has no bodies of queued messages. Effects tell the caller which bodies to store, and
 //! when to delete them.
 
+mod absence;
 mod acknowledge;
 mod announce;
 mod answer;
@@ -26,7 +27,9 @@ mod effect;
 mod end;
 mod fair_share;
 mod footprint;
+mod gaps;
 mod grace;
+mod growth;
 mod inbound;
 mod messages;
 mod origins;
@@ -46,11 +49,11 @@ mod share;
 mod small_map;
 mod sources;
 mod subscribe;
-mod surplus;
 mod tenant_key;
 mod tenants;
 mod tick;
 mod timers;
+mod untaken;
 mod view;
 mod waiting;
 mod will;
@@ -59,22 +62,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_proto::{
-    ShardCommand, ShardResponse, Totals, rejected::Reason, shard_command::Command, shard_response::Response,
+    QueueRoom, ShardCommand, ShardResponse, Totals, rejected::Reason, shard_command::Command,
+    shard_response::Response,
 };
 use mqtt_topic::FilterTree;
 
 use crate::Fences;
 
+pub use absence::FORGOTTEN_AFTER_MS;
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
 pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};
-pub use footprint::{Footprint, Item};
+pub use footprint::{Footprint, Item, REFERENCE_BYTES};
+pub use growth::GrowingQueue;
 pub use messages::MessageId;
 pub use origins::EntryKind;
 pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
 pub use partition::{BeforeRewind, Block, DeadLetters, Partition};
 pub use receipts::Receipt;
-pub use surplus::{QueueLengths, REFERENCE_BYTES, Surplus, WorkLimit};
 pub use tenant_key::TenantKey;
 pub use timers::PendingTimer;
 pub use view::{OwnedSession, QueueItem, SessionView};
@@ -130,6 +135,10 @@ pub struct ShardState {
     last_epoch: u64,
     /// The end of the last cluster downtime by which the expiry of sessions was postponed.
     downtime_until_ms: u64,
+    /// The sum of the cluster's downtimes.
+    downtime_ms: u64,
+    /// The room for long queues, according to the leader. `None` before protocol 10.
+    queue_room: Option<QueueRoom>,
     sessions: Sessions,
     /// All plain (not shared) subscriptions.
     filters: FilterTree<Subscribers>,
@@ -208,8 +217,9 @@ impl ShardState {
                 } else {
                     answer::rejected(Reason::Fenced)
                 };
-                // The publisher of a returnable message has to learn of a refusal.
-                let repeats_count = repeats_count || is_returnable && answer::is_untaken(&response);
+                // The publisher has to learn of a refusal.
+                let may_refuse = is_returnable || self.keeps_messages();
+                let repeats_count = repeats_count || may_refuse && answer::is_untaken(&response);
                 self.origins.note(context.command, &response, repeats_count);
                 response
             }

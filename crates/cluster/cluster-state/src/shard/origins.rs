@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::{
-    AnswerKind, AnswerRecord, Connected, Origin, OriginRecord, ShardResponse, rejected::Reason,
+    AnswerKind, AnswerRecord, Connected, Origin, OriginRecord, Returned, ShardResponse, rejected::Reason,
     shard_command::Command, shard_response::Response,
 };
 
@@ -231,6 +231,11 @@ fn repeatable_answer(response: &ShardResponse, repeats_count: bool) -> Option<Sh
             previous: connected.previous,
             ..Connected::default()
         }))),
+        // The repeated command brings the message along again.
+        Response::Returned(returned) => Some(answer::of(Response::Returned(Returned {
+            append: None,
+            ..*returned
+        }))),
         _ => Some(response.clone()),
     }
 }
@@ -251,6 +256,12 @@ impl ShardState {
             Some(ShardResponse {
                 response: Some(Response::Connected(first)),
             }) => self.connected_before(command, first),
+            Some(ShardResponse {
+                response: Some(Response::Returned(first)),
+            }) if let Command::Append(append) = command => answer::of(Response::Returned(Returned {
+                append: Some(Box::new(append.clone())),
+                ..*first
+            })),
             Some(response) => response.clone(),
             // The counts of receiving sessions and of drops were not kept.
             None if matches!(command, Command::Append(_)) => answer::appended(0, 0),

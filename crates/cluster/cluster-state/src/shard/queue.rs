@@ -2,18 +2,19 @@
 //! numbers.
 //!
 //! A delivery stays until it is acknowledged or dropped, in any order. If 4 is acknowledged before
-//! 3 and 5, the queue has a gap. Packet ids derive from the numbers, so a delivery keeps its number
+//! 3 and 5, its number is unused. Packet ids derive from the numbers, so a delivery keeps its number
 //! across reconnects. Checkpoints save the queue in chunks, and rewrite only the changed ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use cluster_proto::{QueueChunk, SequenceRange, SubscriptionIds, Tracking};
+use cluster_proto::{Amount, QueueChunk, QueueRecord, SubscriptionIds, Tracking};
 use prost::Message;
 
 use super::MessageId;
 use super::deliveries::{CHUNK, Deliveries, QueuedDelivery};
+use super::gaps::Gaps;
 use super::record;
 use crate::encoding::Changes;
 
@@ -47,6 +48,16 @@ pub(crate) struct Queue {
     checkpointed: u64,
     /// Chunks in the last checkpoint that changed since.
     changed_chunks: BTreeSet<u64>,
+    /// Boxed, because few queues have ever lacked room.
+    shortage: Option<Box<Shortage>>,
+}
+
+/// The traces of a lack of room.
+#[derive(Clone, Default, Debug)]
+struct Shortage {
+    gaps: Gaps,
+    /// The acknowledged messages that the queue has taken since it last had room.
+    overdraft: Amount,
 }
 
 impl Queue {
@@ -59,6 +70,87 @@ impl Queue {
             checkpointed: next_sequence,
             ..Self::default()
         }
+    }
+
+    /// Restores the traces of a lack of room from a checkpoint.
+    pub(crate) fn restore_shortage(&mut self, record: &QueueRecord) {
+        self.add_gap(self.next_sequence, record.missed_at_end);
+        self.set_overdraft(Amount {
+            count: record.overdraft_messages,
+            bytes: record.overdraft_bytes,
+        });
+    }
+
+    pub(crate) fn overdraft(&self) -> Amount {
+        self.shortage
+            .as_ref()
+            .map_or_else(Amount::default, |shortage| shortage.overdraft)
+    }
+
+    pub(crate) fn set_overdraft(&mut self, overdraft: Amount) {
+        if overdraft != self.overdraft() {
+            self.shortage.get_or_insert_default().overdraft = overdraft;
+        }
+    }
+
+    /// The messages that were missed just before a delivery, or before the queue's end.
+    pub(crate) fn missed_before(&self, sequence: u64) -> u64 {
+        self.shortage
+            .as_ref()
+            .map_or(0, |shortage| shortage.gaps.before(sequence))
+    }
+
+    /// Records that the session misses a new message.
+    pub(crate) fn miss(&mut self) {
+        let missed = self.take_gap(self.next_sequence);
+        self.next_sequence += 1;
+        self.add_gap(self.next_sequence, missed + 1);
+    }
+
+    /// Counts missed messages before a delivery, or before the queue's end.
+    pub(crate) fn add_gap(&mut self, sequence: u64, missed: u64) {
+        if missed > 0 {
+            self.shortage.get_or_insert_default().gaps.add(sequence, missed);
+            self.changed(sequence);
+        }
+    }
+
+    fn take_gap(&mut self, sequence: u64) -> u64 {
+        let missed = self
+            .shortage
+            .as_mut()
+            .map_or(0, |shortage| shortage.gaps.take(sequence));
+        if missed > 0 {
+            self.changed(sequence);
+        }
+        missed
+    }
+
+    /// Forgets the gaps that the client knows of, since it has these deliveries. A full queue may
+    /// have dropped some of them while they were on their way, and they are not missing either.
+    pub(crate) fn note_sent(&mut self, sequences: RangeInclusive<u64>) {
+        if self
+            .shortage
+            .as_ref()
+            .is_none_or(|shortage| shortage.gaps.is_empty())
+        {
+            return;
+        }
+        let (mut from, last) = sequences.into_inner();
+        while let Some((sequence, _)) = self.first_in(from..=last) {
+            self.take_gap(sequence);
+            from = sequence + 1;
+        }
+        let next = self.sequence_from(last.saturating_add(1));
+        let missed = self.take_gap(next);
+        self.add_gap(next, missed.min(next.saturating_sub(last.saturating_add(1))));
+    }
+
+    /// The number of the first delivery from this one on, or that of the queue's end.
+    fn sequence_from(&self, sequence: u64) -> u64 {
+        self.from(sequence)
+            .next()
+            .map_or(self.next_sequence, |(found, _)| found)
     }
 
     pub(crate) fn len(&self) -> u64 {
@@ -207,7 +299,7 @@ impl Queue {
             .take(self.tracked)
     }
 
-    /// Removes a delivery whose message has this size.
+    /// Removes a delivery whose message has this size. A gap before it passes to the next one.
     pub(crate) fn remove(&mut self, sequence: u64, size: u64) -> Option<QueuedDelivery> {
         let delivery = self.deliveries.remove(sequence)?;
         self.tracked -= usize::from(delivery.is_tracked());
@@ -215,6 +307,10 @@ impl Queue {
         self.bytes = self.bytes.saturating_sub(size);
         if self.deliveries.is_empty() {
             self.id_sets.clear();
+        }
+        let missed = self.take_gap(sequence);
+        if missed > 0 {
+            self.add_gap(self.sequence_from(sequence), missed);
         }
         Some(delivery)
     }
@@ -236,31 +332,8 @@ impl Queue {
         }
     }
 
-    /// The finished deliveries above `first_sequence`.
-    pub(crate) fn gaps(&self) -> Vec<SequenceRange> {
-        let mut gaps = Vec::new();
-        let mut expected = self.first_sequence();
-        for sequence in self.sequences().chain([self.next_sequence]) {
-            if sequence > expected {
-                gaps.push(SequenceRange {
-                    first: expected,
-                    last: sequence - 1,
-                });
-            }
-            expected = sequence + 1;
-        }
-        gaps
-    }
-
     fn sequences(&self) -> impl Iterator<Item = u64> {
         self.from(0).map(|(sequence, _)| sequence)
-    }
-
-    pub(crate) fn received(&self) -> Vec<u64> {
-        self.from(0)
-            .filter(|(_, delivery)| delivery.received())
-            .map(|(sequence, _)| sequence)
-            .collect()
     }
 
     pub(crate) fn messages(&self) -> impl Iterator<Item = MessageId> {
@@ -350,6 +423,15 @@ impl Queue {
         for delivery in self.deliveries.of_chunk(chunk) {
             delivery.add_to(&mut record);
         }
+        let first = chunk * CHUNK;
+        if self.shortage.as_ref().is_some_and(|shortage| {
+            shortage
+                .gaps
+                .has_any(first..self.next_sequence.min(first + CHUNK))
+        }) {
+            let sequences = record.offsets.iter().map(|offset| first + u64::from(*offset));
+            record.missed = sequences.map(|sequence| self.missed_before(sequence)).collect();
+        }
         (!record.offsets.is_empty()).then(|| record.encode_to_vec())
     }
 
@@ -382,21 +464,11 @@ impl Queue {
             }
             self.tracked += usize::from(delivery.is_tracked());
             self.bytes += size;
+            if let Some(missed @ 1..) = record.missed.get(place) {
+                self.shortage.get_or_insert_default().gaps.add(sequence, *missed);
+            }
         }
         Ok(())
-    }
-
-    /// A range of up to `wanted` deliveries that were never sent, the oldest or the newest, and
-    /// their actual number. For a session whose client is disconnected.
-    pub(crate) fn droppable_range(&self, wanted: u64, oldest: bool) -> Option<(RangeInclusive<u64>, u64)> {
-        let unsent = self.deliveries.count_from(self.sent_before);
-        let count = unsent.min(wanted as usize);
-        if count == 0 {
-            return None;
-        }
-        let first = self.deliveries.len() - if oldest { unsent } else { count };
-        let sequence = |place| self.deliveries.sequence_at(place);
-        Some((sequence(first)?..=sequence(first + count - 1)?, count as u64))
     }
 
     /// The first delivery that may be dropped to make room. Deliveries that may have been sent are

@@ -3,7 +3,7 @@
 //! Callers change a session through `get_mut`, and must then call one of the `*_changed` methods.
 //! These mark it as dirty, so that the next checkpoint saves its changed records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -76,6 +76,12 @@ impl QueueLimits {
         let fits = |has: u64, more: u64, max: u64| max == 0 || has.saturating_add(more) <= max;
         fits(queue.len(), messages, self.messages_max) && fits(queue.bytes(), bytes, self.bytes_max)
     }
+
+    /// Whether a queue is above 80 % of a limit.
+    pub(crate) fn are_near(&self, queue: &Queue) -> bool {
+        let is_near = |has: u64, max: u64| max != 0 && has > max - max.div_ceil(5);
+        is_near(queue.len(), self.messages_max) || is_near(queue.bytes(), self.bytes_max)
+    }
 }
 
 /// Schedule of the search for expired messages in the queue of a disconnected session.
@@ -101,6 +107,11 @@ pub(crate) struct StoredSession {
     /// The time at which the delayed will of a disconnected client is published.
     pub(crate) will_due_ms: Option<u64>,
     pub(crate) last_disconnect: Option<LastDisconnect>,
+    /// The end of the last connection, in a time that leaves out the cluster's downtimes. 0: not
+    /// known.
+    pub(crate) left_at_ms: u64,
+    /// The time since which its connections have held back denied messages. 0: they hold none.
+    pub(crate) denied_since_ms: u64,
     /// The connection's details for its disconnect event, if it has presence events.
     pub(crate) presence: Option<Box<Presence>>,
     /// Whether a `waiting` receipt has reported that the client is away or does not acknowledge.
@@ -108,8 +119,8 @@ pub(crate) struct StoredSession {
     /// The timing of `waiting` receipts. It is removed when no queued delivery needs a receipt.
     pub(crate) waiting: Option<Box<WaitingRecord>>,
     pub(crate) limits: QueueLimits,
-    /// Whether `Sessions::near_limit` counts this session.
-    pub(crate) is_counted_near_limit: bool,
+    /// Whether `Sessions::long` has this session.
+    pub(crate) is_listed_long: bool,
     /// Whether `Sessions::holders` counts this session.
     pub(crate) is_counted_holder: bool,
     /// The most deliveries that can be in flight, or 0 if that is unknown.
@@ -168,11 +179,9 @@ impl StoredSession {
         self.waiting.as_ref()?.due_ms
     }
 
-    /// Whether the queue is more than 80 % full, by messages or bytes.
-    pub(crate) fn is_near_limit(&self) -> bool {
-        let is_near = |has: u64, max: u64| max != 0 && has > max - max.div_ceil(5);
-        is_near(self.queue.len(), self.limits.messages_max)
-            || is_near(self.queue.bytes(), self.limits.bytes_max)
+    /// Whether the queue is above 80 % of its stored limits, by messages or bytes.
+    pub(crate) fn is_long(&self) -> bool {
+        self.limits.are_near(&self.queue)
     }
 
     /// Whether the client is absent, and messages wait for it.
@@ -219,6 +228,8 @@ impl StoredSession {
             last_disconnect: self.last_disconnect,
             presence: self.presence.clone(),
             is_absence_reported: self.is_absence_reported,
+            left_at_ms: self.left_at_ms,
+            denied_since_ms: self.denied_since_ms,
         }
         .encode_to_vec()
     }
@@ -238,6 +249,9 @@ impl StoredSession {
             retained: self.cursors(),
             streams: self.positions(),
             waiting: self.waiting.as_deref().copied(),
+            missed_at_end: self.queue.missed_before(self.queue.next_sequence()),
+            overdraft_messages: self.queue.overdraft().count,
+            overdraft_bytes: self.queue.overdraft().bytes,
         }
         .encode_to_vec()
     }
@@ -323,7 +337,8 @@ pub(crate) struct Sessions {
     /// Records of sessions that ended since the last checkpoint.
     gone: Changes,
     will_bytes: u64,
-    near_limit: u64,
+    /// The sessions whose queue is long.
+    long: BTreeSet<SessionId>,
     holders: Holders,
 }
 
@@ -420,7 +435,7 @@ impl Sessions {
         self.leave_space(&client);
         self.free.push(id);
         self.will_bytes -= session.will_bytes();
-        self.near_limit -= u64::from(session.is_counted_near_limit);
+        self.long.remove(&id);
         if session.is_counted_holder {
             self.holders.remove(&client);
         }
@@ -442,8 +457,8 @@ impl Sessions {
         self.will_bytes
     }
 
-    pub(crate) fn near_limit(&self) -> u64 {
-        self.near_limit
+    pub(crate) fn long(&self) -> &BTreeSet<SessionId> {
+        &self.long
     }
 
     pub(crate) fn holders(&self) -> &Holders {
@@ -454,14 +469,19 @@ impl Sessions {
         self.names.len() as u64
     }
 
-    /// Updates `near_limit` and `holders`, after a session, its queue or its limits changed.
+    /// Updates `long` and `holders`, after a session, its queue or its limits changed.
     pub(crate) fn count_queue(&mut self, id: SessionId) {
         let Some((client, session)) = self.slots.get_mut(id.0 as usize).and_then(Option::as_deref_mut) else {
             return;
         };
-        let is_near = session.is_near_limit();
-        let was_near = std::mem::replace(&mut session.is_counted_near_limit, is_near);
-        self.near_limit = self.near_limit + u64::from(is_near) - u64::from(was_near);
+        if session.is_long() != session.is_listed_long {
+            session.is_listed_long = !session.is_listed_long;
+            if session.is_listed_long {
+                self.long.insert(id);
+            } else {
+                self.long.remove(&id);
+            }
+        }
         let is_holder = session.is_holder();
         match (
             std::mem::replace(&mut session.is_counted_holder, is_holder),

@@ -34,6 +34,8 @@ pub struct QueueItem {
     pub is_tracked: bool,
     /// Expiry time, after which the message must not be sent for the first time. 0: never.
     pub expires_at_ms: u64,
+    /// The messages that the session has missed just before this one.
+    pub missed: u64,
 }
 
 /// A summary of a session.
@@ -127,6 +129,7 @@ impl ShardState {
                 from_share: delivery.is_from_share(),
                 is_tracked: delivery.is_tracked(),
                 expires_at_ms: stored.expires_at_ms,
+                missed: session.queue.missed_before(sequence),
             });
         }
         (items, session.queue.next_sequence().max(from_sequence))
@@ -136,11 +139,6 @@ impl ShardState {
     pub fn queue_end(&self, client: &str) -> u64 {
         let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
         session.map_or(0, |session| session.queue.next_sequence())
-    }
-
-    /// Number of sessions whose queue is more than 80 % full, by messages or bytes.
-    pub fn queues_near_limit(&self) -> u64 {
-        self.sessions.near_limit()
     }
 
     /// Counts the non-shared subscriptions that match a topic, without visiting each of them.

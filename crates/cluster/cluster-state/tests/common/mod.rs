@@ -192,6 +192,7 @@ impl Shard {
     pub(crate) fn acknowledge(&mut self, client: &str, epoch: u64, first: u64, last: u64) -> Response {
         let ranges = vec![SequenceRange { first, last }];
         self.apply(Command::Acknowledge(Acknowledge {
+            holds_denied: None,
             outcomes: Vec::new(),
             client: client.into(),
             epoch,

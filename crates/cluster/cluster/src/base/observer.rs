@@ -67,8 +67,29 @@ pub struct StreamPolicy {
     pub strategy: ShareStrategy,
     /// Disk space for all streams. 0: half of the usable space.
     pub bytes_max: u64,
-    /// Whether a full group refuses new messages, instead of dropping the oldest.
-    pub refuses: bool,
+}
+
+/// The operator's choices for full queues and backlogs. By default, there are none.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct QueuePolicy {
+    /// Whether a queue's limit of messages is final. Otherwise the queue grows with the room.
+    pub limits_messages: bool,
+    /// The same for its limit of bytes.
+    pub limits_bytes: bool,
+    /// The treatment of backlogs at the nodes' budget.
+    pub full_backlogs: FullBacklogs,
+}
+
+/// The treatment of a group whose backlog is full.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum FullBacklogs {
+    /// It refuses new messages at the nodes' budget, and drops the oldest at a limit of its own.
+    #[default]
+    Keep,
+    /// It refuses new messages. An integration drops new dead letters.
+    DropNew,
+    /// It drops its dead letters, and then its oldest messages.
+    DropOldest,
 }
 
 /// The limits on the data of the whole cluster. 0: no limit.
@@ -134,6 +155,11 @@ pub trait Observer: Send + Sync + 'static {
     /// The present settings for streams.
     fn stream_policy(&self) -> StreamPolicy {
         StreamPolicy::default()
+    }
+
+    /// The present settings for full queues.
+    fn queue_policy(&self) -> QueuePolicy {
+        QueuePolicy::default()
     }
 
     /// The present limits on stored data, for the forecast of room.

@@ -24,6 +24,8 @@ pub struct Queued {
     pub received: bool,
     /// The message was sent to this session by a shared subscription.
     pub from_share: bool,
+    /// The messages that the session has missed just before this one.
+    pub missed: u64,
 }
 
 /// One message of a shard's outbox.

@@ -36,6 +36,7 @@ impl Room {
         let room = ClusterRoom {
             reports: known.reports.values().cloned().collect(),
             rotating_streams: known.rotating_streams.clone(),
+            refusing_streams: known.refusing_streams.clone(),
             missing: Some(known.missing),
         };
         drop(known);
@@ -53,6 +54,7 @@ impl Room {
             known.reports.entry(report.node).or_insert(report);
         }
         known.rotating_streams = room.rotating_streams;
+        known.refusing_streams = room.refusing_streams;
         known.missing = room.missing.unwrap_or_default();
         drop(known);
         self.judge();
@@ -64,7 +66,8 @@ impl Room {
         let layout = self.meta.read(|state| self.layout(state));
         // The lock also keeps an older verdict from replacing a newer one.
         let known = self.known.lock();
-        let verdict = Verdict::of(&known.reports, &layout);
+        let mut verdict = Verdict::of(&known.reports, &layout);
+        verdict.has_refusing_streams = !known.refusing_streams.is_empty();
         self.pace.renew(&verdict);
         if **self.verdict() != verdict {
             self.verdict.store(Arc::new(verdict));

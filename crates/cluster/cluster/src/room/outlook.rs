@@ -161,6 +161,7 @@ impl Forecast {
         RoomOutlook {
             state: state.into(),
             limit: first.headroom.limit.to_owned(),
+            receiver: String::new(),
             left_bytes: first.headroom.left_bytes,
             left_s: first.left_s,
             uses: uses.iter().map(named).collect(),

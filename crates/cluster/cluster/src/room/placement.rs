@@ -243,7 +243,13 @@ mod tests {
         let report = |(node, closed): (u64, &u64)| {
             let held = (0..).zip(placed).filter(|(_, nodes)| nodes.contains(&node));
             let size = Some(Size::new(SHARD_BYTES, 0));
-            let replicas: Vec<_> = held.map(|(shard, _)| ReplicaSize { shard, size }).collect();
+            let replicas: Vec<_> = held
+                .map(|(shard, _)| ReplicaSize {
+                    shard,
+                    size,
+                    has_full_queue: false,
+                })
+                .collect();
             let disk = Space {
                 used: replicas.len() as u64 * SHARD_BYTES,
                 tight: closed - SHARD_BYTES,
@@ -345,6 +351,7 @@ mod tests {
                 }),
                 memory: None,
                 replicas: Vec::from_iter(replica_bytes.map(|bytes| ReplicaSize {
+                    has_full_queue: false,
                     shard: 0,
                     size: Some(Size::new(bytes, 0)),
                 })),
@@ -373,7 +380,18 @@ mod tests {
         let size = Some(Size::new(SHARD_BYTES, 0));
         let full = RoomReport {
             node: 1,
-            replicas: vec![ReplicaSize { shard: 0, size }, ReplicaSize { shard: 1, size }],
+            replicas: vec![
+                ReplicaSize {
+                    shard: 0,
+                    size,
+                    has_full_queue: false,
+                },
+                ReplicaSize {
+                    shard: 1,
+                    size,
+                    has_full_queue: false,
+                },
+            ],
             ..RoomReport::default()
         };
         let empty = RoomReport {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_proto::{FairShare, RoomReport, Size, Space};
+use cluster_proto::{FairShare, RoomReport, ShardId, Size, Space};
 use cluster_state::REFERENCE_BYTES;
 
 use super::placement::{awaited_size, shard_sizes};
@@ -80,6 +80,12 @@ pub struct Verdict {
     pub(super) is_exhausted_by_data: bool,
     /// The limit on the queues of absent sessions.
     pub fair_share: Option<FairShare>,
+    /// The room that remains until it is tight. A long queue grows while it holds less.
+    pub until_tight: Size,
+    /// The shards that have a nearly full queue. Each has the bit of its number modulo 64.
+    pub(super) shards_with_full_queue: u64,
+    /// Whether a backlog is at its budget.
+    pub(super) has_refusing_streams: bool,
     /// The data that this node may accept before the reports show it.
     pub(super) allowance: Size,
     /// The most data that fits on the disks at once.
@@ -275,6 +281,17 @@ impl<'a> Gauges<'a> {
 }
 
 impl Verdict {
+    /// Whether any session or backlog may have no room for a new message.
+    #[inline]
+    pub fn has_full_receivers(&self) -> bool {
+        self.fair_share.is_some() || self.shards_with_full_queue != 0 || self.has_refusing_streams
+    }
+
+    /// Whether a session of this shard may have no room for a new message.
+    pub fn has_full_queue(&self, shard: ShardId) -> bool {
+        self.fair_share.is_some() || self.shards_with_full_queue & shard_bit(shard.into()) != 0
+    }
+
     pub(super) fn of(reports: &Reports, layout: &Layout) -> Self {
         let disk = Gauges::new(Resource::Disk, reports, layout);
         let memory = Gauges::new(Resource::Memory, reports, layout);
@@ -294,7 +311,20 @@ impl Verdict {
         // Each node stores the data that about this many nodes accept.
         let copies = layout.placed.iter().map(Vec::len).max().unwrap_or(1).max(1) as u64;
         let allowance = |bytes: u64| (bytes / copies).max(ALLOWANCE_MIN);
+        let until_tight = |gauges: &Gauges<'_>| {
+            let left = gauges.lowest(|gauge| gauge.tight - gauge.used - gauge.awaited);
+            left.max(0) as u64
+        };
+        let replicas = layout
+            .up
+            .iter()
+            .filter_map(|node| reports.get(node))
+            .flat_map(|report| &report.replicas);
+        let with_full_queue = replicas.filter(|replica| replica.has_full_queue);
         Self {
+            until_tight: Size::new(until_tight(&disk), until_tight(&memory)),
+            shards_with_full_queue: with_full_queue.fold(0, |bits, replica| bits | shard_bit(replica.shard)),
+            has_refusing_streams: false,
             refuses_messages: lacking(disk_left, memory_for_messages),
             refuses_state: lacking(disk_left, memory_left),
             is_exhausted: disk_bytes_max == 0,
@@ -306,6 +336,10 @@ impl Verdict {
             size_percent: layout.size_percent(),
         }
     }
+}
+
+fn shard_bit(shard: u32) -> u64 {
+    1 << (shard % u64::BITS)
 }
 
 /// The limit on the queues of absent sessions, if a disk or memory is tight. Connections alone never
@@ -369,6 +403,7 @@ mod tests {
             replicas: vec![ReplicaSize {
                 shard: 0,
                 size: Some(Size::new(data * MIB, data * MIB)),
+                has_full_queue: false,
             }],
         }
     }

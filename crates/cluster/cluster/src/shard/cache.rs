@@ -13,6 +13,13 @@ const CHECKPOINT_COPIES: u64 = 2;
 const CHECKPOINT_RESERVE_MAX: u64 = 4 * STATE_CACHE_BYTES;
 
 impl Shards {
+    /// Memory that the queues of this node's replicas take, without message bodies.
+    pub fn index_bytes(&self) -> u64 {
+        let replicas = self.replicas();
+        let bytes = replicas.map(|replica| replica.machine.read(|state| state.index_bytes()));
+        bytes.sum()
+    }
+
     /// Memory that new retained messages, wills and filters will need when the next checkpoint
     /// writes them. It also covers replaying them from the log after a crash.
     pub fn checkpoint_reserve_bytes(&self) -> u64 {

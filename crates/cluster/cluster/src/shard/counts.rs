@@ -120,7 +120,9 @@ impl Shards {
             (_, "", "") => return measure.of_totals(&machine.totals()),
             (Kind::Receivers, _, topic) => {
                 let share = self.room.fair_share();
-                return machine.read(|state| state.receivers(topic, measure.message_bytes, share.as_ref()));
+                let now_ms = self.local.clock.now_ms();
+                return machine
+                    .read(|state| state.receivers(topic, measure.message_bytes, share.as_ref(), now_ms));
             }
             (Kind::Sessions, tenant, _) => (machine.read(|state| state.sessions_in(tenant)), 0),
             (Kind::Stored, tenant, _) => return machine.read(|state| state.stored_of(tenant, streams)),

@@ -153,6 +153,7 @@ impl AnswerWriter {
             subscription_ids: queued.subscription_ids,
             received: queued.received,
             from_share: queued.from_share,
+            missed: queued.missed,
         }
     }
 }

@@ -148,6 +148,7 @@ fn part_of(
             subscription_ids: message.subscription_ids,
             received: message.received,
             from_share: message.from_share,
+            missed: message.missed,
         });
     }
     let fetched = if queue.is_deferred {

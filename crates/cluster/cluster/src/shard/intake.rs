@@ -1,5 +1,5 @@
-//! The leader's intake: takes the entries of all nodes, stamps them with its time and the protocol,
-//! and appends them to the shard's log in the order of their arrival.
+//! The leader's intake: takes the entries of all nodes, stamps them with its time, the protocol
+//! and the room for queues, and appends them to the shard's log in the order of their arrival.
 //!
 //! Busy nodes propose in *rounds*: at common times of the wall clock. If the entries of three nodes
 //! arrive within a few milliseconds, they are gathered, and share one sync and one call to each
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_proto::{Downtime, Propose, Proposed, ShardEntry, call_response, failed::Reason};
+use cluster_state::protocol::KEPT_MESSAGES;
 use openraft::raft::ClientWriteResult;
 use prost::Message;
 use storage::SyncTime;
@@ -113,10 +114,12 @@ impl Shards {
     /// Appends the leader's fields to an encoded entry. If the entry is proposed and stamped again,
     /// the last values count, as for every repeated field number in protobuf.
     pub(crate) fn stamped(&self, entry: &[u8], now_ms: u64, downtime: Option<Downtime>) -> Bytes {
+        let protocol = self.protocol();
         let stamp = ShardEntry {
             now_ms,
             downtime,
-            protocol: self.protocol(),
+            protocol,
+            queue_room: (protocol >= KEPT_MESSAGES).then(|| self.room.for_queues()),
             ..ShardEntry::default()
         };
         [entry, &stamp.encode_to_vec()].concat().into()

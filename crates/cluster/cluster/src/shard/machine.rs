@@ -607,7 +607,11 @@ impl Shard {
             origin,
             downtime,
             protocol,
+            queue_room,
         } = decoded;
+        if let Some(room) = queue_room {
+            memory.state.set_queue_room(room);
+        }
         if let Some(downtime) = downtime {
             memory.state.credit_downtime(downtime);
         }

@@ -20,7 +20,7 @@ use cluster_state::Block;
 use cluster_state::meta::tenant_of;
 
 use super::budget::{FullStream, Limit, Limits, PartitionId, Usage, divide, equal_limits, id_of};
-use crate::base::{FaultInjection, fault};
+use crate::base::{FaultInjection, FullBacklogs, fault};
 
 /// A full group refuses messages for this long after it was last found full.
 const REFUSAL_MS: u64 = 2500;
@@ -55,8 +55,7 @@ pub(super) struct Sizes<'a> {
     pub(super) streams: BTreeMap<u64, &'a Stream>,
     pub(super) nodes: &'a [NodeStreams],
     pub(super) has_tenants: bool,
-    /// Whether a full group refuses new messages. Otherwise it drops the oldest.
-    pub(super) refuses: bool,
+    pub(super) when_full: FullBacklogs,
     pub(super) now_ms: u64,
     pub(super) faults: FaultInjection,
 }
@@ -66,7 +65,10 @@ impl Sizes<'_> {
     pub(super) fn trims(&self, ceiling: &mut Ceiling) -> Vec<(PartitionId, Trim)> {
         let led = self.led();
         let above_own_limit = self.above_own_limit(&led, &|facts| facts.bytes, identity);
-        let mut limits = vec![(SizeLimit::Stream, self.limits(&above_own_limit))];
+        let mut limits = vec![(
+            SizeLimit::Stream,
+            self.limits(&above_own_limit, SizeLimit::Stream),
+        )];
         let mut at_ceiling = BTreeMap::new();
         let shrunk = self.shrunk_limits(&mut ceiling.kept_bytes);
         limits.push((SizeLimit::Disk, shrunk.clone()));
@@ -75,7 +77,7 @@ impl Sizes<'_> {
             .filter(|node| node.shrunk_bytes_max.is_none())
         {
             let full = self.divide(node.partitions.iter(), &|facts| facts.bytes, node.bytes_max);
-            if self.refuses
+            if self.refuses_at(SizeLimit::Disk)
                 && self.kept_bytes(node, &full) > node.bytes_max + node.bytes_max / CEILING_DIVISOR
             {
                 let groups = self.groups_on(node);
@@ -108,8 +110,13 @@ impl Sizes<'_> {
             }
         }
         for (id, (size, limit)) in lowest {
-            let refuses = self.refuses || shrunk.contains_key(&id) || self.refuses_when_full(id.0);
+            let refuses =
+                self.refuses_at(limit) || shrunk.contains_key(&id) || self.refuses_when_full(id.0, limit);
             trims.push((id, self.trim(id, Some(size), limit, refuses)));
+        }
+        // The last refusal counts, and only that of the ceiling stops the messages of outboxes.
+        if self.when_full == FullBacklogs::Keep {
+            trims.sort_by_key(|(_, trim)| trim.limit() == SizeLimit::Ceiling);
         }
         let drops = Trim {
             drops_dead_letters_until_ms: self.now_ms + REFUSAL_MS,
@@ -124,10 +131,12 @@ impl Sizes<'_> {
     pub(super) fn rotating(&self) -> Vec<u64> {
         let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(Block::BYTES));
         let mut full = self.above_own_limit(&self.led(), &|facts| facts.bytes, nearly);
+        full.retain(|stream| !self.refuses_when_full(stream.id, SizeLimit::Stream));
         for node in self.measured_nodes() {
             let budget = node.shrunk_bytes_max.unwrap_or(node.bytes_max);
             let mut on_node = self.divide(node.partitions.iter(), &|facts| facts.bytes, nearly(budget));
             on_node.retain(|stream| node.shrunk_bytes_max.is_none() || !self.streams[&stream.id].is_group());
+            on_node.retain(|stream| !self.refuses_when_full(stream.id, SizeLimit::Disk));
             full.extend(on_node);
         }
         let partitions = full.iter().flat_map(|stream| &stream.partitions);
@@ -137,8 +146,20 @@ impl Sizes<'_> {
             shards.all(|shard| at_limit.contains(&(stream.id, *shard)))
         };
         let streams = self.streams.values();
-        let rotating = streams.filter(|stream| !self.refuses_when_full(stream.id) && is_at_limit(stream));
+        let rotating = streams.filter(|stream| is_at_limit(stream));
         rotating.map(|stream| stream.id).collect()
+    }
+
+    /// The ids of the backlogs that these commands stop at the nodes' budget, in any partition.
+    pub(super) fn refusing(&self, trims: &[(PartitionId, Trim)]) -> Vec<u64> {
+        let mut ids = BTreeSet::new();
+        for ((stream, _), trim) in trims {
+            let refuses = trim.refuses_until_ms > LAPSED_REFUSAL_MS && trim.limit() != SizeLimit::Stream;
+            if refuses && self.when_full == FullBacklogs::Keep && self.streams[stream].is_group() {
+                ids.insert(*stream);
+            }
+        }
+        Vec::from_iter(ids)
     }
 
     /// The limits that stop the growth of streams above their share of a shrunk budget.
@@ -178,8 +199,18 @@ impl Sizes<'_> {
         self.nodes.iter().filter(|node| node.bytes_max > 0)
     }
 
-    fn refuses_when_full(&self, stream: u64) -> bool {
-        let refuses = |stream: &&Stream| self.refuses && stream.is_group() || stream.is_of_consumer();
+    /// Whether groups refuse new messages at a limit. Otherwise they drop the oldest.
+    fn refuses_at(&self, limit: SizeLimit) -> bool {
+        match self.when_full {
+            FullBacklogs::Keep => limit != SizeLimit::Stream,
+            FullBacklogs::DropNew => true,
+            FullBacklogs::DropOldest => false,
+        }
+    }
+
+    fn refuses_when_full(&self, stream: u64, limit: SizeLimit) -> bool {
+        let refuses =
+            |stream: &&Stream| self.refuses_at(limit) && stream.is_group() || stream.is_of_consumer();
         self.streams.get(&stream).is_some_and(refuses)
     }
 
@@ -187,14 +218,14 @@ impl Sizes<'_> {
     /// the dead letters of one broken device could shut all devices out of an integration.
     fn drops_dead_letters(&self, (stream, _): PartitionId) -> bool {
         let stream = self.streams.get(&stream);
-        self.refuses
+        self.when_full == FullBacklogs::DropNew
             && stream.is_some_and(|stream| stream.integration().is_some() && !stream.is_of_consumer())
     }
 
     /// The partitions of integrations whose dead letters take over half of the available room. They
     /// are found by checking twice the size of their dead letters against the limits.
     fn full_of_dead_letters(&self, led: &LedPartitions<'_>) -> BTreeSet<PartitionId> {
-        if !self.refuses {
+        if self.when_full != FullBacklogs::DropNew {
             return BTreeSet::new();
         }
         let size = |facts: &PartitionFacts| {
@@ -257,8 +288,8 @@ impl Sizes<'_> {
     }
 
     /// The limits for the partitions of these streams.
-    fn limits(&self, full: &[FullStream<'_>]) -> Limits {
-        let limits_of = |stream: &FullStream<'_>| stream.limits(self.refuses_when_full(stream.id));
+    fn limits(&self, full: &[FullStream<'_>], limit: SizeLimit) -> Limits {
+        let limits_of = |stream: &FullStream<'_>| stream.limits(self.refuses_when_full(stream.id, limit));
         full.iter().flat_map(limits_of).collect()
     }
 
@@ -269,7 +300,7 @@ impl Sizes<'_> {
             .iter()
             .map(|facts| (id_of(facts), Limit::strict(facts.bytes / 2)));
         fault!(self.faults, ignores_shares => if !full.is_empty() { return halves.collect() });
-        self.limits(full)
+        self.limits(full, SizeLimit::Disk)
     }
 
     /// The size of a node's partitions after the limits, if groups keep backlogs and dead letters.
@@ -382,7 +413,11 @@ mod tests {
             streams: streams.iter().map(|stream| (stream.id, stream)).collect(),
             nodes,
             has_tenants: false,
-            refuses,
+            when_full: if refuses {
+                FullBacklogs::DropNew
+            } else {
+                FullBacklogs::DropOldest
+            },
             now_ms: 10_000,
             faults: FaultInjection::default(),
         }

@@ -125,6 +125,9 @@ impl Streams {
         let streams = self.all();
         if streams.is_empty() || !self.are_managed_here() {
             *ceiling = Ceiling::default();
+            if self.are_managed_here() {
+                self.shards.room.set_refusing(Vec::new());
+            }
             return;
         }
         let nodes = self.ask_nodes().await;
@@ -132,12 +135,13 @@ impl Streams {
             streams: streams.iter().map(|stream| (stream.id, &**stream)).collect(),
             nodes: &nodes,
             has_tenants: self.meta.read(MetaState::has_tenants),
-            refuses: self.local.observer.stream_policy().refuses,
+            when_full: self.local.observer.queue_policy().full_backlogs,
             now_ms: self.local.clock.now_ms(),
             faults: self.faults(),
         };
         self.shards.room.set_rotating(sizes.rotating());
         let trims = sizes.trims(ceiling);
+        self.shards.room.set_refusing(sizes.refusing(&trims));
         let commands = trims.into_iter().filter_map(|((stream, shard), trim)| {
             let command = Action::Trim(trim).command(stream, 0, None);
             Some((ShardId::decode(shard)?, vec![command]))

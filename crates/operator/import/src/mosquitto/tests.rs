@@ -129,9 +129,9 @@ fn typical_file_is_converted_completely() {
     assert!(config.auth.password_file.unwrap().is_absolute());
     assert_eq!(config.auth.wide_subscriptions, WideSubscriptions::Filter);
     assert_eq!(config.limits.in_flight_max, 65_535);
-    assert_eq!(config.queues.messages_max, 5000);
-    assert_eq!(config.queues.when_full, config::WhenFull::DropNew);
-    assert_eq!(config.queues.bytes_max.get(), 1_000_000);
+    assert_eq!(config.queues.messages(), 5000);
+    assert_eq!(config.queues.when_full, Some(config::WhenFull::DropNew));
+    assert_eq!(config.queues.bytes().get(), 1_000_000);
     assert_eq!(config.limits.packet_size_max.get(), 65_536);
     assert_eq!(config.limits.keep_alive_max.get().as_secs(), 600);
     assert_eq!(config.limits.session_expiry_max.get().as_secs(), 14 * 86_400);

@@ -103,13 +103,8 @@ fn limits(configuration: &Table) -> (u64, u64) {
     let size = size.and_then(|text| text.parse::<ByteSize>().ok());
     let default = Queues::default();
     (
-        number(
-            configuration,
-            "queues",
-            "messages_max",
-            default.messages_max.into(),
-        ),
-        size.unwrap_or(default.bytes_max).get(),
+        number(configuration, "queues", "messages_max", default.messages().into()),
+        size.unwrap_or(default.bytes()).get(),
     )
 }
 

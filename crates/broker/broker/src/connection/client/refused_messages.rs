@@ -22,6 +22,8 @@ const TOPICS_MAX: usize = 8;
 pub(crate) enum Failure {
     ReservedTopic,
     QueuesFull,
+    /// No receiver has room, and the client waits for its acknowledgement.
+    Withheld,
     Fault(Fault),
     /// A shard has refused the message.
     Rejected(Decision),
@@ -54,6 +56,7 @@ impl Failure {
                 "remove it in the client; mqtt.control_characters protects subscribers from it",
             ),
             Self::QueuesFull => Cause::queues_full(),
+            Self::Withheld => Cause::limited(Limited::FairShare),
             Self::Rejected(_) => Cause::new(
                 Kind::Limit,
                 "a shard has refused the message",
@@ -159,6 +162,7 @@ impl Client {
         let (action, reason_code) = match failure {
             Failure::ReservedTopic => ("publish", Some(ReasonCode::NotAuthorized)),
             // Older clients get a normal acknowledgement.
+            Failure::Withheld => ("publish", None),
             Failure::QueuesFull if !self.is_v5() => ("publish", None),
             Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),
             Failure::InvalidTimer(_) | Failure::UnknownAlias => {

@@ -237,7 +237,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             node.next_connection(),
             client.clone(),
             queues.live_bytes_max.as_usize() + OUT_MAX,
-            queues.bytes_max.as_usize() + OUT_MAX,
+            queues.bytes().as_usize() + OUT_MAX,
             &node
                 .quotas
                 .memory

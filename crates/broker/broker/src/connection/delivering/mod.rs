@@ -262,6 +262,7 @@ impl Delivering {
         let waits = self.has_to_wait(client, qos);
         if waits && !self.has_memory_for(client, &delivery) {
             client.node.metrics.lost(Loss::QueueFull, client.id(), 1);
+            client.session.miss_new(1);
             return false;
         }
         let topic = delivery.publication.topic().clone();

@@ -128,6 +128,9 @@ impl Delivering {
             client.session.send_pubrel(queued.sequence, &mut client.out);
             return;
         }
+        if queued.missed > 0 {
+            client.session.miss_before(queued.sequence, queued.missed);
+        }
         let Some(message) = from_stored(&queued.publication) else {
             return;
         };
@@ -247,6 +250,7 @@ fn take_acknowledgements(client: &mut Client) -> proto::ShardCommand {
         client: client.id().to_string(),
         epoch: client.handle.epoch.0,
         outcomes,
+        holds_denied: None,
         ranges: finished
             .into_iter()
             .map(|(first, last, _)| SequenceRange { first, last })

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use cluster::ProposeError;
 use cluster::proto::{ShardResponse, Size};
+use cluster::{ProposeError, ShardId};
 use config::DenyAction;
 use mqtt_codec::PacketId;
 use mqtt_session::ProtocolError;
@@ -26,27 +26,34 @@ use crate::node::CONTROL_CHARACTERS;
 use crate::observe::drops::Loss;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::mailbox::{Event, Mailbox};
-use crate::routing::proposal::{AckTracker, Uptake};
+use crate::routing::proposal::AckTracker;
 use crate::routing::publisher::Outgoing;
 use crate::routing::publisher::charge_routed;
+use crate::routing::untaken::{Fate, Forwarded, Untaken, Uptake, settle};
 
 /// A publish that waits for several destinations, or for a shard to report that it has no receiver.
 pub(super) struct PartialAck {
     packet_id: PacketId,
     missing: usize,
     worst: Reply,
-    /// The best result of the destinations that have answered.
-    uptake: Uptake,
+    fate: Fate,
 }
 
 impl PartialAck {
     /// `decision` is the answer unless a destination fails.
-    pub(super) fn new(packet_id: PacketId, missing: usize, decision: Decision) -> Self {
+    pub(super) fn new(
+        packet_id: PacketId,
+        missing: usize,
+        decision: Decision,
+        forwarded: Option<Forwarded>,
+    ) -> Self {
+        let mut fate = Fate::default();
+        fate.forwarded = forwarded;
         Self {
             packet_id,
             missing,
             worst: Ok(decision),
-            uptake: Uptake::QueuesFull,
+            fate,
         }
     }
 }
@@ -73,9 +80,9 @@ impl Publishing {
             self.work.congested |= handle.shards().is_congested(proposal.shard);
             let mailbox = Arc::clone(&handle.mailbox);
             let dispatcher = Arc::clone(&handle.node.dispatcher);
-            let acks = proposal.acks;
+            let (shard, acks) = (proposal.shard, proposal.acks);
             let done = move |result: Result<Vec<ShardResponse>, ProposeError>| {
-                answer(&dispatcher, mailbox, acks, result, began);
+                answer(&dispatcher, mailbox, shard, acks, result, began);
             };
             handle.shards().propose_batch_as(
                 proposal.shard,
@@ -95,7 +102,7 @@ impl Publishing {
                     mailbox.answer(Event::Committed {
                         packet_ids,
                         reply,
-                        untaken: SmallVec::new(),
+                        untaken: None,
                         began,
                     });
                 },
@@ -109,7 +116,7 @@ impl Publishing {
         client: &mut Client,
         packet_ids: &[PacketId],
         reply: Reply,
-        untaken: &[(PacketId, Uptake)],
+        mut untaken: Option<Untaken<PacketId>>,
         began: Instant,
     ) -> Result<(), End> {
         self.work.batches_under_way -= 1;
@@ -124,36 +131,81 @@ impl Publishing {
         };
         let exactly_once = client.session.is_qos_2(*first);
         client.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
+        let mut open = Untaken::new();
         for packet_id in packet_ids {
-            self.answered(client, *packet_id, reply, Uptake::of(packet_id, untaken))?;
+            let Some((reply, fate)) = self.record(*packet_id, reply, untaken.as_mut()) else {
+                continue;
+            };
+            match fate.result() {
+                None if reply == Ok(Decision::Taken) => open.push((*packet_id, fate)),
+                uptake => self.answered(client, *packet_id, reply, uptake.unwrap_or(Uptake::Taken))?,
+            }
+        }
+        if !open.is_empty() {
+            self.settle_later(&client.handle, open, began);
         }
         Ok(())
     }
 
-    /// Records one destination's answer to a publish, and acknowledges the publish after the last
-    /// one.
+    /// Records one destination's answer to a publish. Returns the sum after the last one.
+    fn record(
+        &mut self,
+        packet_id: PacketId,
+        reply: Reply,
+        untaken: Option<&mut Untaken<PacketId>>,
+    ) -> Option<(Reply, Fate)> {
+        let parts = &mut self.work.parts;
+        let Some(place) = parts.iter().position(|part| part.packet_id == packet_id) else {
+            let mut fate = Fate::default();
+            fate.record(&packet_id, untaken);
+            return Some((reply, fate));
+        };
+        let part = &mut parts[place];
+        part.missing -= 1;
+        part.fate.record(&packet_id, untaken);
+        part.worst = worse(part.worst, reply);
+        if part.missing > 0 {
+            return None;
+        }
+        let part = parts.swap_remove(place);
+        Some((part.worst, part.fate))
+    }
+
+    /// Settles messages that some receivers have no room for. The results arrive as another batch.
+    #[cold]
+    fn settle_later(&mut self, handle: &SessionHandle, open: Untaken<PacketId>, began: Instant) {
+        self.work.batches_under_way += 1;
+        let dispatcher = Arc::clone(&handle.node.dispatcher);
+        let mailbox = Arc::clone(&handle.mailbox);
+        let role = self.patience.role();
+        // The number of tasks is bounded by the client's unacknowledged messages.
+        tokio::spawn(async move {
+            let (settled, reply) = settle(&dispatcher, open, role).await;
+            mailbox.answer(Event::Committed {
+                packet_ids: settled.iter().map(|(packet_id, _)| *packet_id).collect(),
+                reply,
+                untaken: Some(settled),
+                began,
+            });
+        });
+    }
+
+    /// Acknowledges, refuses or withholds a publish whose result is known.
     fn answered(
         &mut self,
         client: &mut Client,
         packet_id: PacketId,
-        mut reply: Reply,
-        mut uptake: Uptake,
+        reply: Reply,
+        uptake: Uptake,
     ) -> Result<(), End> {
-        let parts = &mut self.work.parts;
-        if let Some(place) = parts.iter().position(|part| part.packet_id == packet_id) {
-            let part = &mut parts[place];
-            part.missing -= 1;
-            part.uptake = part.uptake.max(uptake);
-            part.worst = worse(part.worst, reply);
-            if part.missing > 0 {
-                return Ok(());
-            }
-            reply = part.worst;
-            uptake = part.uptake;
-            parts.swap_remove(place);
-        }
-        if uptake == Uptake::AboveShare && reply == Ok(Decision::Taken) {
+        let lacks_room = uptake.lacks_room() && reply == Ok(Decision::Taken);
+        if lacks_room {
             client.node.metrics.limited(Limited::FairShare);
+        }
+        if self.withholds_answer(client, packet_id, reply, lacks_room) {
+            return Ok(());
+        }
+        if lacks_room {
             return refuse_to_store(
                 client,
                 Some(packet_id),
@@ -161,7 +213,7 @@ impl Publishing {
                 NotStored::Refused(Limited::FairShare),
             );
         }
-        let is_full = uptake == Uptake::QueuesFull && reply == Ok(Decision::Taken);
+        let is_full = uptake <= Uptake::QueuesFull && reply == Ok(Decision::Taken);
         conclude(client, Some(packet_id), reply, is_full, "")
     }
 
@@ -183,7 +235,7 @@ impl Publishing {
         handle.propose(command, self.patience.role(), move |_| Event::Committed {
             packet_ids: SmallVec::from_iter([packet_id]),
             reply: Ok(Decision::Taken),
-            untaken: SmallVec::new(),
+            untaken: Some(Untaken::new()),
             began,
         });
     }
@@ -332,14 +384,12 @@ pub(super) fn acknowledge(client: &mut Client, packet_id: Option<PacketId>, deci
 fn answer(
     dispatcher: &Arc<Dispatcher>,
     mailbox: Arc<Mailbox>,
+    shard: ShardId,
     mut acks: AckTracker<PacketId>,
     result: Result<Vec<ShardResponse>, ProposeError>,
     began: Instant,
 ) {
-    let untaken = match &result {
-        Ok(responses) => acks.untaken(responses),
-        Err(_) => SmallVec::new(),
-    };
+    let untaken = Some(acks.untaken(shard, result.as_deref().unwrap_or_default()));
     let packet_ids = std::mem::take(&mut acks.tickets);
     acks.settle(dispatcher, result, move |reply| {
         mailbox.answer(Event::Committed {

@@ -13,6 +13,7 @@ mod order;
 mod patience;
 mod pending;
 mod pipeline;
+mod withheld;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use tokio::sync::oneshot;
 use crate::limits::decision::{Decision, NotStored};
 use crate::limits::overload::Level;
 use crate::limits::owner::Owner;
+use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
 use crate::node::entrance::{Attempt, Candidate, Source};
@@ -38,13 +40,14 @@ use crate::routing::sender_properties::Sender;
 
 use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
-use answers::{PartialAck, acknowledge, refuse_text, refuse_to_store};
+use answers::{PartialAck, refuse_text, refuse_to_store};
 pub(super) use answers::{fail, refuse_alias};
 pub(super) use authorization::AskedPublish;
 use order::Order;
 use patience::Patience;
 use pending::Wait;
 use pipeline::Pipeline;
+use withheld::Withheld;
 
 /// The messages that a client publishes.
 pub(super) struct Publishing {
@@ -71,6 +74,8 @@ struct Work {
     pipeline: Option<Box<Pipeline>>,
     /// A signal that is dropped when no publish waits any more, which wakes a waiting SUBSCRIBE.
     caught_up: Option<oneshot::Sender<()>>,
+    /// The messages of a client before MQTT 5.0 that wait for room, and those that may have to.
+    withheld: Option<Box<Withheld>>,
     /// Publishes that more than one destination has to answer for.
     parts: Vec<PartialAck>,
     /// Batches of publishes that shards and other nodes have not answered.
@@ -157,6 +162,7 @@ impl Publishing {
                 wait: None,
                 pipeline: None,
                 caught_up: None,
+                withheld: None,
                 parts: Vec::new(),
                 batches_under_way: 0,
                 deliveries: 0,
@@ -199,6 +205,7 @@ impl Publishing {
         !self.work.pending.is_empty() && !self.gathers_batch()
             || self.work.congested && self.work.batches_under_way > 0
             || self.fills_entries()
+            || self.withholds_too_much()
     }
 
     /// Whether the unanswered messages fill an entry of each shard. Further ones wait in the
@@ -289,6 +296,21 @@ impl Publishing {
             return refuse_text(client, &publish);
         }
         publish.awaits_pubrel = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
+        if publish.packet_id.is_some() && self.is_withholding() {
+            self.withhold_later(client, publish);
+            return Ok(());
+        }
+        self.admit(client, operation, publish)
+    }
+
+    /// Lets a message pass the entrance, at once or after a wait.
+    #[inline(always)]
+    fn admit(
+        &mut self,
+        client: &mut Client,
+        operation: &mut Operation,
+        publish: PendingPublish,
+    ) -> Result<(), End> {
         let source = Source::Client {
             tenant: client.access.tenant.as_deref(),
             is_persistent: client.session.is_durable(),
@@ -321,6 +343,13 @@ impl Publishing {
         admitted: Result<(), NotStored>,
     ) -> Result<(), End> {
         if let Err(cause) = admitted {
+            if cause == NotStored::Refused(Limited::FairShare)
+                && publish.packet_id.is_some()
+                && !client.is_v5()
+            {
+                self.withhold_refused(client, publish);
+                return Ok(());
+            }
             let topic = publish.message.publication.topic().as_str();
             return refuse_to_store(client, publish.packet_id, topic, cause);
         }
@@ -396,6 +425,16 @@ impl Publishing {
             let more = shards.fan_out(message.publication.topic().as_str());
             self.work.deliveries = self.work.deliveries.saturating_add(more as u32);
         }
+        if let Some(packet_id) = packet_id
+            && !client.is_v5()
+            && message.timer.is_none()
+            && route.may_store(message.qos)
+        {
+            self.work
+                .withheld
+                .get_or_insert_default()
+                .note_routed(packet_id, &message);
+        }
         let publisher = self.work.publisher(client);
         publisher.move_to(dispatcher, position);
         publisher.follows_backlog = route.groups.iter().any(|group| group.backlog.is_some())
@@ -415,11 +454,12 @@ impl Publishing {
         match (routed.destinations, packet_id) {
             (_, None) => {}
             (1, _) if routed.matched => {}
-            (0, _) => acknowledge(client, packet_id, decision),
-            (missing, Some(packet_id)) => self
-                .work
-                .parts
-                .push(PartialAck::new(packet_id, missing, decision)),
+            (0, Some(packet_id)) => self.answered_at_once(client, packet_id, decision),
+            (missing, Some(packet_id)) => {
+                self.work
+                    .parts
+                    .push(PartialAck::new(packet_id, missing, decision, routed.forwarded))
+            }
         }
     }
 
@@ -457,16 +497,22 @@ async fn prepare(
 impl PendingPublish {
     #[inline]
     pub(super) fn new(publication: Publication, qos: QoS, retain: bool, packet_id: Option<PacketId>) -> Self {
+        let message = LiveMessage {
+            publication,
+            qos,
+            retain,
+            expires_at: None,
+            timer: None,
+            is_charged: false,
+            has_default_expiry: false,
+        };
+        Self::of(message, packet_id)
+    }
+
+    #[inline]
+    fn of(message: LiveMessage, packet_id: Option<PacketId>) -> Self {
         Self {
-            message: LiveMessage {
-                publication,
-                qos,
-                retain,
-                expires_at: None,
-                timer: None,
-                is_charged: false,
-                has_default_expiry: false,
-            },
+            message,
             packet_id,
             owner: None,
             position: Position::default(),

@@ -3,7 +3,9 @@
 //! Most of the time room is ample, and a message passes with one look at the pace. Otherwise
 //! `wait_for_room` finds out whether anybody would store it.
 
-use cluster::proto::{Measure, Size};
+use std::sync::Arc;
+
+use cluster::proto::{Measure, Size, Stream};
 use cluster::{Item, Resource};
 use mqtt_codec::QoS;
 
@@ -28,7 +30,7 @@ impl Node {
     #[inline]
     pub(super) fn has_ample_room(&self, message: &LiveMessage) -> bool {
         let room = self.cluster.room();
-        room.is_ample(message.publication.size() as u64) && room.fair_share().is_none()
+        room.is_ample(message.publication.size() as u64) && !room.verdict().has_full_receivers()
             || message.frees_room()
     }
 
@@ -36,7 +38,7 @@ impl Node {
     /// `awaits_pubrel`: it has QoS 2, and is acknowledged before it is routed.
     pub(super) fn needs_room(&self, message: &LiveMessage, route: &Route, awaits_pubrel: bool) -> bool {
         if self.cluster.room().is_ample(message.publication.size() as u64) {
-            self.asks_shards_first(message, route, awaits_pubrel)
+            awaits_pubrel && self.may_lack_takers(message, route)
         } else {
             self.may_be_stored(message, route, awaits_pubrel)
         }
@@ -50,12 +52,20 @@ impl Node {
             || self.dispatcher.tracked.covers(message)
     }
 
-    /// Whether the shards are asked about fair shares before they get a message. An unreleased
-    /// message cannot be refused later. A broadcast can, but each shard would count its copies as
-    /// dropped: that is worth a question only if it needs no other node.
-    fn asks_shards_first(&self, message: &LiveMessage, route: &Route, awaits_pubrel: bool) -> bool {
-        let is_broadcast = route.queue_copies(message.qos) > 1 && route.has_only_queues();
-        awaits_pubrel || is_broadcast && self.cluster.shards().are_all_here()
+    /// Whether all receivers of a message may lack room, as far as this node knows.
+    fn may_lack_takers(&self, message: &LiveMessage, route: &Route) -> bool {
+        let room = self.cluster.room();
+        let verdict = room.verdict();
+        let is_refusing = |stream: &Arc<Stream>| room.is_refusing(stream.id);
+        !message.retain
+            && route.may_store(message.qos)
+            && !route.has_live_taker("")
+            && route.shards.iter().all(|shard| verdict.has_full_queue(*shard))
+            && route.streams.iter().all(is_refusing)
+            && route
+                .groups
+                .iter()
+                .all(|group| group.backlog.as_ref().is_some_and(is_refusing))
     }
 
     /// Waits until the cluster can store a message, if anybody stores it. `may_store` has to follow,
@@ -134,22 +144,31 @@ impl Node {
             Err(lacking) if room.fits(size) => return Err(NotStored::Behind(lacking.into())),
             Err(lacking) => return Err(NotStored::Refused(lacking.into())),
         }
-        if self.asks_shards_first(message, &route, awaits_pubrel)
-            && self.is_only_above_shares(message, &route).await
+        // A message that awaits its PUBREL is acknowledged before it is routed.
+        if awaits_pubrel && self.may_lack_takers(message, &route) && self.lacks_takers(message, &route).await
         {
             return Err(NotStored::Refused(Limited::FairShare));
         }
         Ok(())
     }
 
-    /// Whether a message is only for absent sessions that are above their fair share.
-    async fn is_only_above_shares(&self, message: &LiveMessage, route: &Route) -> bool {
-        if self.cluster.room().fair_share().is_none() || message.retain || !route.has_only_queues() {
-            return false;
-        }
+    /// Asks shards and other nodes whether a message has receivers, and none of them has room.
+    async fn lacks_takers(&self, message: &LiveMessage, route: &Route) -> bool {
+        let ops = self.cluster.ops();
         let topic = message.publication.topic().as_str();
-        let measure = [Measure::receivers(topic, message.publication.size() as u64)];
-        let receivers = self.cluster.ops().amounts(&measure).await.remove(0);
-        receivers.is_some_and(|receivers| receivers.count > 0 && receivers.bytes == 0)
+        let mut has_receivers = route.streams_for(message.qos).next().is_some();
+        if !route.shards.is_empty() {
+            let measure = [Measure::receivers(topic, message.publication.size() as u64)];
+            match ops.amounts(&measure).await.remove(0) {
+                Some(receivers) if receivers.bytes == 0 => has_receivers |= receivers.count > 0,
+                _ => return false,
+            }
+        }
+        for node in route.nodes.iter().filter(|node| !node.qos_0_only) {
+            if !has_receivers || ops.takers_on(node.node, vec![topic.to_owned()]).await == [true] {
+                return false;
+            }
+        }
+        has_receivers
     }
 }

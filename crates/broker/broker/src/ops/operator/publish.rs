@@ -24,7 +24,6 @@ use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_owned};
 use crate::routing::position::Position;
-use crate::routing::proposal::Uptake;
 use crate::routing::receipts::{ID_PROPERTY, id_of};
 use crate::routing::retained_order::{self, RetainedPublish};
 use crate::routing::sender_properties::{ADDED_MAX, Sender, replace};
@@ -243,8 +242,8 @@ impl Operator {
                 let results = results.unwrap_or_default();
                 for (position, (index, is_tracked)) in indexes.into_iter().enumerate() {
                     outcomes[index] = results.get(position).map_or_else(unanswered, |result| {
-                        // Only a message's sole destination can refuse it without a receipt.
-                        let is_reported = is_tracked && (retain || result.destinations > 1);
+                        // Shards give any other message back without a receipt.
+                        let is_reported = is_tracked && retain;
                         outcome_of(result, source, retain, is_reported)
                     });
                 }
@@ -563,7 +562,7 @@ fn outcome_of(result: &RoutingResult, source: Source<'_>, is_retained: bool, is_
     }
     let failure = match result.reply {
         _ if result.is_full() => return Outcome::Failed(Cause::queues_full().to_string()),
-        _ if result.uptake() == Uptake::AboveShare => {
+        _ if result.uptake().lacks_room() => {
             return Outcome::Failed(Cause::limited(Limited::FairShare).to_string());
         }
         Ok(Decision::Taken) => return Outcome::Done(true),

@@ -8,12 +8,12 @@ use crate::limits::decision::NotStored;
 use crate::limits::refusal::Limited;
 use crate::observe::cause::Cause;
 use crate::routing::distribute::RoutingResult;
-use crate::routing::proposal::Uptake;
+use crate::routing::untaken::Uptake;
 
 /// The kind of an integration that publishes here. It decides which refusals are worth a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feed {
-    /// It drops a refused message. The remote broker keeps the later ones while it waits.
+    /// It makes a dead letter of a refused message. The remote broker keeps the later ones while it waits.
     Bridge,
     /// It makes a dead letter of a refused message.
     Republish,
@@ -39,7 +39,7 @@ impl Feed {
         match (limited, self) {
             // Waiting would let one tenant stop the records of all others.
             (Limited::RetainedPerTenant | Limited::TenantDeleted, _) => Outcome::Refused(cause),
-            (Limited::FairShare, Self::Consumer) => Outcome::OnlyAbsent(cause),
+            (Limited::FairShare, Self::Consumer | Self::Bridge) => Outcome::OnlyAbsent(cause),
             (Limited::Receipts | Limited::Disk, _) | (_, Self::Consumer) => Outcome::Failed(cause),
             _ => Outcome::Refused(cause),
         }
@@ -56,7 +56,7 @@ impl Feed {
         let uptake = result.uptake();
         let cause = match uptake {
             Uptake::Taken | Uptake::Unmatched => return None,
-            Uptake::AboveShare => Cause::limited(Limited::FairShare).to_string(),
+            Uptake::AbsentNoRoom | Uptake::NoRoom => Cause::limited(Limited::FairShare).to_string(),
             Uptake::QueuesFull | Uptake::AbsentQueuesFull => Cause::queues_full().to_string(),
         };
         Some(match (self, uptake) {
@@ -64,10 +64,10 @@ impl Feed {
                 Outcome::OnlyRetained { cause, is_reported }
             }
             _ if is_reported => Outcome::Refused(cause),
-            (Self::Consumer, Uptake::QueuesFull) | (Self::Bridge, Uptake::AboveShare) => {
+            (Self::Consumer, Uptake::QueuesFull) | (Self::Consumer | Self::Bridge, Uptake::NoRoom) => {
                 Outcome::Failed(cause)
             }
-            (Self::Consumer, _) => Outcome::OnlyAbsent(cause),
+            (Self::Consumer, _) | (Self::Bridge, Uptake::AbsentNoRoom) => Outcome::OnlyAbsent(cause),
             (Self::Bridge | Self::Republish, _) => Outcome::Refused(cause),
         })
     }
@@ -79,7 +79,7 @@ impl Operator {
         memory_budget(&self.node.config)
     }
 
-    /// Stores a consumer's records as dead letters, all or none. `Refused` means that they have no
+    /// Stores messages from another system as dead letters, all or none. `Refused` means that they have no
     /// room.
     pub async fn set_aside(
         &self,

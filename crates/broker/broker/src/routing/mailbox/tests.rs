@@ -124,7 +124,7 @@ fn default_limits_permit_a_burst_of_small_messages_and_its_memory_is_released() 
         1,
         "c".into(),
         live_max,
-        queues.bytes_max.as_usize(),
+        queues.bytes().as_usize(),
         &memory.holder(""),
     );
     let (mut wakers, mut events) = (Vec::new(), Vec::new());

@@ -12,7 +12,7 @@
 
 use cluster_proto::{
     AppendRecord, Assignment, Done, PartitionCommand, PartitionPlan, Publication, RestoreRecord, SetAside,
-    Settle, ShardResponse, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
+    Settle, ShardResponse, SizeLimit, SyncPartitions, Transfer, partition_command::Action, rejected::Reason,
     shard_response::Response,
 };
 
@@ -137,7 +137,8 @@ impl ShardState {
                     append.source_gaps.as_deref(),
                     source,
                 );
-                partition.append(context, &append, body, store)
+                let keeps_backlogs = self.queue_room.as_ref().is_some_and(|room| room.keeps_backlogs);
+                partition.append(context, &append, keeps_backlogs, body, store)
             }
             Some(Action::Settle(settle)) => partition.settle(settle, store),
             Some(Action::Bury(letter)) => {
@@ -219,13 +220,20 @@ impl Partition {
         &mut self,
         context: &ApplyContext,
         append: &AppendRecord,
+        keeps_backlogs: bool,
         body: Publication,
         store: &mut Store<'_>,
     ) -> ShardResponse {
         let count = append.more.saturating_add(1);
         let bytes = size_of(&body);
-        if context.now_ms < self.refuses_until_ms || !self.make_room(append, bytes, store) {
+        // A message of an outbox was acknowledged earlier, so only the ceiling stops it.
+        let overdraws =
+            keeps_backlogs && append.source_shard.is_some() && self.refusing_limit == SizeLimit::Disk;
+        if context.now_ms < self.refuses_until_ms && !overdraws || !self.make_room(append, bytes, store) {
             self.count_dropped(StreamDrop::Refused(self.refusing_limit), count.into(), store);
+            if keeps_backlogs && self.refusing_limit != SizeLimit::Stream {
+                return answer::without_room(count);
+            }
             return appended(0, count);
         }
         if append.block_span_max_ms > 0 {

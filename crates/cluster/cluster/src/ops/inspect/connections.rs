@@ -33,6 +33,17 @@ impl Ops {
         all
     }
 
+    /// Tells for each topic whether a node has a subscriber that takes its messages without a shard.
+    /// The list is empty if the node does not answer.
+    pub async fn takers_on(&self, node: NodeId, topics: Vec<String>) -> Vec<bool> {
+        if !self.meta.uses_protocol(cluster_state::protocol::KEPT_MESSAGES) {
+            return vec![true; topics.len()];
+        }
+        let question = Question::Takers(cluster_proto::TakersOf { topics });
+        let found = self.ask_node(node, &question).await;
+        found.map(|found| found.has_takers).unwrap_or_default()
+    }
+
     /// A page of the clients that are connected from a range of IP addresses.
     pub async fn clients_at(&self, query: ClientsAt) -> Gathered<Vec<String>> {
         let limit = query.limit as usize;

@@ -112,6 +112,7 @@ impl Ops {
                 | Question::Authors(_)
                 | Question::ForgetAnswers(_)
                 | Question::Story(_)
+                | Question::Takers(_)
                 | Question::Trace(_) => Some(self.local.observer.answer(question)),
                 Question::ClientsAt(_)
                 | Question::Connected(_)

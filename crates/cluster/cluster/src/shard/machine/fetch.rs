@@ -217,5 +217,6 @@ fn queued(item: &QueueItem, publication: Arc<Publication>) -> Queued {
         subscription_ids: item.subscription_ids.clone(),
         received: item.received,
         from_share: item.from_share,
+        missed: item.missed,
     }
 }

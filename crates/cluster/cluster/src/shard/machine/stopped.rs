@@ -65,6 +65,9 @@ impl StoppedShard {
 
     fn replay(&mut self, id: ShardId, index: u64, entry: Bytes, is_after_checkpoint: bool) -> io::Result<()> {
         let entry = ShardEntry::decode(entry)?;
+        if is_after_checkpoint && let Some(room) = entry.queue_room {
+            self.state.set_queue_room(room);
+        }
         let applies = is_after_checkpoint && self.state.begin_entry(entry.origin.as_ref()) != EntryKind::Gap;
         let mut context = ApplyContext {
             index,

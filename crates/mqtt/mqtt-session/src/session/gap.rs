@@ -1,0 +1,83 @@
+//! Tells a client with MQTT 5.0 how many messages with QoS 1 or 2 it has missed for lack of room.
+//! The first message behind the gap has their number in a user property.
+
+use mqtt_codec::{PacketId, ProtocolVersion, Publication, WriteQueue};
+
+use super::Session;
+use crate::outbound::DeliveryRef;
+
+/// The user property with the number of missed messages. It follows those of the publisher.
+pub const MISSED_PROPERTY: &str = "missed-messages";
+
+/// Missed messages that are not announced yet.
+#[derive(Default, Debug)]
+pub(super) struct Gap {
+    missed: u64,
+    /// The messages in a queue in memory that come before the gap. Several gaps count as the last.
+    before: u32,
+}
+
+impl Gap {
+    /// Whether the next message follows a gap.
+    #[inline]
+    pub(super) fn is_next(&self) -> bool {
+        self.missed > 0 && self.before == 0
+    }
+
+    /// Records that the first queued message has left the queue.
+    pub(super) fn advance(&mut self) {
+        self.before = self.before.saturating_sub(1);
+    }
+
+    /// Records that the first queued message was dropped.
+    pub(super) fn drop_oldest(&mut self) {
+        self.missed += 1;
+        self.advance();
+    }
+}
+
+impl Session {
+    /// Records that a session in memory misses new messages, behind those that it has queued.
+    pub fn miss_new(&mut self, messages: u64) {
+        self.gap.missed += messages;
+        self.gap.before = u32::try_from(self.queued().0).unwrap_or(u32::MAX);
+    }
+
+    /// Records the gap before the next delivery of a persistent session. Each missed message has
+    /// used up a sequence number. Those that this connection has sent before its queue dropped them
+    /// are not missing.
+    pub fn miss_before(&mut self, sequence: u64, messages: u64) {
+        let unsent = sequence.checked_sub(self.next_sequence());
+        self.gap.missed += unsent.map_or(messages, |unsent| messages.min(unsent));
+    }
+
+    /// Writes a PUBLISH that announces the gap. Returns false if the client takes no properties, or
+    /// no packet of that size.
+    #[cold]
+    pub(super) fn announce_gap(
+        &mut self,
+        delivery: DeliveryRef<'_>,
+        packet_id: Option<PacketId>,
+        repeated: bool,
+        now_ms: u64,
+        out: &mut WriteQueue,
+    ) -> bool {
+        if self.version != ProtocolVersion::V5 {
+            self.gap.missed = 0;
+            return false;
+        }
+        let plain = delivery.publication;
+        let mut properties = plain.properties();
+        let notice = (MISSED_PROPERTY.into(), self.gap.missed.to_string().into());
+        properties.user_properties.push(notice);
+        let announcing = DeliveryRef {
+            publication: &Publication::from_parts(plain.topic().clone(), &properties, plain.payload()),
+            ..delivery
+        };
+        let is_sent = self.encode(announcing, packet_id, repeated, now_ms, out);
+        if is_sent {
+            self.gap.missed = 0;
+        }
+        is_sent
+    }
+}
