@@ -360,3 +360,90 @@ async fn a_bridge_keeps_its_session_when_the_broker_closes_without_a_connack() -
     }
     Ok(())
 }
+
+/// A bridge whose remote broker is played by the test. It has subscribed to `down/#`.
+async fn edge_with_peer(config: &str) -> Result<(harness::Broker, Client)> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['up']\nsubscribe = ['down/#']\nretain = false";
+    let edge = node_with(&format!("{keys}\nurl = '{}'\n{config}", listener.local_addr()?))?;
+    let (mut peer, _) = accept(&listener, ReasonCode::Success).await?;
+    let Packet::Subscribe(subscribe) = from_client(&mut peer).await? else {
+        bail!("no SUBSCRIBE")
+    };
+    let suback = SubAck::new(subscribe.packet_id, vec![ReasonCode::Success]);
+    peer.send(&Packet::SubAck(suback)).await?;
+    Ok((edge, peer))
+}
+
+/// Sends messages to the bridge, and waits for each acknowledgement.
+async fn send_down(peer: &mut Client, messages: impl Iterator<Item = Message>) -> Result<()> {
+    for (id, message) in (1..).zip(messages) {
+        peer.send_publish(message.qos(1).packet_id(id)).await?;
+        let packet = from_client(peer).await?;
+        ensure!(
+            matches!(&packet, Packet::PubAck(ack) if ack.packet_id.get() == id),
+            "{packet:?}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_incoming_messages_are_dead_letters_that_a_requeue_publishes_here() -> Result<()> {
+    let config = "age_max = '0s'\n[queues]\nmessages_max = 2\nwhen_full = 'drop-new'";
+    let (edge, mut peer) = edge_with_peer(config).await?;
+    let admin = edge.admin_addr();
+    let mut device = resume(&edge, "device").await?;
+    device.subscribe("down/#", 1).await?;
+    device.disconnect().await?;
+    send_down(&mut peer, numbered("down/1", 4)).await?;
+    // They were stored before they were acknowledged.
+    let answers = wait_drained(admin).await?;
+    ensure!(
+        answers.len() == 2 && answers[0].starts_with("cannot publish it here"),
+        "{answers:?}"
+    );
+
+    // The queue is still full, so they return to the dead letters.
+    ctl(admin, "integrations dead-letters requeue out --all")?;
+    wait_view(admin, |view| {
+        view["stream"]["dead_letters"] == 2 && view["stream"]["backlog"] == 0
+    })
+    .await?;
+
+    let mut device = resume(&edge, "device").await?;
+    expect_numbers(&mut device, 2).await?;
+    device.disconnect().await?;
+    let mut device = resume(&edge, "device").await?;
+    ctl(admin, "integrations dead-letters requeue out --all")?;
+    for payload in ["2", "3"] {
+        ensure!(next_message(&mut device).await? == ("down/1".to_owned(), payload.to_owned(), false));
+    }
+    ensure!(wait_drained(admin).await?.is_empty());
+    publish(edge.mqtt_addr(), "meter", [Message::new("up", "own")]).await?;
+    let packet = from_client(&mut peer).await?;
+    ensure!(
+        matches!(&packet, Packet::Publish(sent) if sent.publication.payload() == "own"),
+        "a dead letter was sent back: {packet:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_illegal_incoming_message_is_a_dead_letter_and_later_ones_pass() -> Result<()> {
+    let (edge, mut peer) = edge_with_peer("[limits]\npacket_size_max = '2KiB'").await?;
+    let mut here = connect(edge.mqtt_addr(), "here").await?;
+    here.subscribe("down/#", 1).await?;
+    let messages = [
+        Message::new("down/1", [b'x'; 3000]),
+        Message::new("down/1", "small"),
+    ];
+    send_down(&mut peer, messages.into_iter()).await?;
+    ensure!(next_message(&mut here).await?.1 == "small");
+    let answers = wait_drained(edge.admin_addr()).await?;
+    ensure!(
+        answers.len() == 1 && answers[0].contains("limits.packet_size_max"),
+        "{answers:?}"
+    );
+    Ok(())
+}

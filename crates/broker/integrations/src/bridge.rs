@@ -7,6 +7,7 @@
 mod connect;
 mod copy;
 mod inbound;
+mod letters;
 mod link;
 mod mirror;
 mod outbound;
@@ -17,8 +18,7 @@ mod state;
 mod subscriptions;
 mod topics;
 
-use std::sync::Arc;
-
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use config::Integration;
@@ -36,6 +36,7 @@ use crate::pace::Backoff;
 use crate::target::{Context, Target};
 use crate::template::payload_of;
 use copy::Cursors;
+pub(crate) use letters::is_incoming;
 use link::Link;
 use mirror::Mirror;
 use retained::Comparison;
@@ -74,6 +75,7 @@ pub(crate) fn prepare(
             queue: Mutex::new(queue),
             connected_at_ms: watch::Sender::new(None),
             mirror: parking_lot::Mutex::default(),
+            context: OnceLock::new(),
         };
         Box::new(bridge) as Box<dyn Target>
     };
@@ -87,6 +89,8 @@ struct Bridge {
     /// The start of the present connection, by the cluster's clock.
     connected_at_ms: watch::Sender<Option<u64>>,
     mirror: parking_lot::Mutex<Mirror>,
+    /// Set at the start of the run.
+    context: OnceLock<Context>,
 }
 
 impl Target for Bridge {
@@ -96,14 +100,23 @@ impl Target for Bridge {
 
     fn is_outdated(&self, message: &Message, is_replaced: bool, now_ms: u64) -> bool {
         let connected_at_ms = *self.connected_at_ms.borrow();
-        (is_replaced || !self.settings.is_state(message))
+        !is_incoming(message)
+            && (is_replaced || !self.settings.is_state(message))
             && self.settings.is_too_old(message, connected_at_ms, now_ms)
     }
 
     fn send<'a>(&'a self, batch: &'a [Arc<Message>]) -> BoxFuture<'a, Vec<Outcome>> {
         Box::pin(async move {
-            let outcomes = self.submit(batch).await;
-            outcomes.unwrap_or_else(|| vec![Outcome::Untried; batch.len()])
+            // An attempt goes in one direction.
+            let mut parts = batch.chunk_by(|one, next| is_incoming(one) == is_incoming(next));
+            let outcomes = match (parts.next(), self.context.get()) {
+                (Some(part), _) if !is_incoming(&part[0]) => self.submit(part).await,
+                (Some(part), Some(context)) => letters::publish(context, part).await,
+                _ => None,
+            };
+            let mut outcomes = outcomes.unwrap_or_default();
+            outcomes.resize(batch.len(), Outcome::Untried);
+            outcomes
         })
     }
 
@@ -115,6 +128,7 @@ impl Target for Bridge {
     }
 
     fn serve<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, ()> {
+        self.context.get_or_init(|| context.clone());
         Box::pin(async move {
             let state = watch::Sender::new(State::of(context));
             join(

@@ -5,7 +5,7 @@
 //! the integration has only dead letters that an operator has requeued.
 
 mod batch;
-mod letters;
+pub(crate) mod letters;
 mod record;
 mod waiting;
 

@@ -170,7 +170,7 @@ impl Definition {
 
     /// Whether a message has rows and meets `when`, and would start no loop.
     pub(crate) fn selects(&self, message: &Message) -> bool {
-        if self.is_consumer {
+        if self.is_consumer || self.kind == IntegrationKind::Mqtt && bridge::is_incoming(message) {
             return true;
         }
         let may_loop = self.kind == IntegrationKind::Republish && republish::is_own(message);

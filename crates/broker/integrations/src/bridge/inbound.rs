@@ -1,17 +1,19 @@
 //! Publishes the messages of the remote broker here. Each is acknowledged once all its destinations
-//! have it.
+//! have it, or once it is stored as a dead letter.
 
 use std::fmt::Display;
 use std::sync::Arc;
 
 use broker::operator::{Feed, NewMessage, Outcome};
+use cluster::proto::Stream;
 use flotilla_client::net::Undecoded;
-
 use futures_util::future::BoxFuture;
+use hash_maps::HashSet;
 use mqtt_codec::{PacketId, Publish};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use super::letters::letter_of;
 use super::mirror::Mirror;
 use super::replays::without_known;
 use super::settings::Settings;
@@ -24,6 +26,7 @@ use crate::target::Context;
 /// Messages and bytes that wait behind those being published. Beyond them, reads are paused.
 pub(super) const MESSAGES_MAX: usize = 1000;
 const BYTES_MAX: usize = 512 << 10;
+const DROPPED: &str = "dropped a message of the remote broker";
 
 pub(super) struct Inbound<'a> {
     settings: &'a Settings,
@@ -39,11 +42,12 @@ pub(super) struct Inbound<'a> {
     has_skipped: bool,
 }
 
-/// Whether the received messages wait for space on the disk.
+/// Whether the received messages wait for room: on the disk, or at their receivers.
 pub(super) fn waits_for_disk(context: &Context) -> bool {
     let verdict = context.operator.cluster().room().verdict();
     let lacks_room = verdict.refuses_messages.is_some() || verdict.fair_share.is_some();
-    lacks_room && context.health.failure_of(Source::Inbound).is_some()
+    let failure = context.health.failure_of(Source::Inbound);
+    failure.is_some_and(|failure| lacks_room || failure.kind == Kind::Busy)
 }
 
 impl<'a> Inbound<'a> {
@@ -96,7 +100,12 @@ impl<'a> Inbound<'a> {
     /// every new connection.
     pub(super) fn refuse(&mut self, message: &Undecoded) {
         if self.queue_acknowledgement(message.start.packet_id) {
-            note_refusal(&self.context.health, &message.reason, &message.start.topic);
+            note_refusal(
+                &self.context.health,
+                DROPPED,
+                &message.reason,
+                &message.start.topic,
+            );
         }
     }
 
@@ -136,8 +145,12 @@ impl<'a> Inbound<'a> {
                 &[]
             };
             self.storing = Some(Box::pin(async move {
+                let replayed = replays
+                    .iter()
+                    .map(|place| messages[*place].topic.clone())
+                    .collect();
                 let news = without_known(context, mirror, outgoing, messages, &replays).await;
-                publish(context, mirror, news).await;
+                publish(context, mirror, news, &replayed).await;
                 ids
             }));
             self.bytes = 0;
@@ -157,46 +170,93 @@ impl<'a> Inbound<'a> {
     }
 }
 
-fn note_refusal(health: &Health, reason: impl Display, topic: &str) {
+fn note_refusal(health: &Health, event: &str, reason: impl Display, topic: &str) {
     health.counters.refused.increment(1);
     let details = Failure::new(Kind::Permanent, format!("{reason}; its topic is {topic}"));
-    health.note("dropped a message of the remote broker", &details.text);
+    health.note(event, &details.text);
 }
 
 /// Publishes messages in order. A failed one is repeated alone, and then those behind it.
-async fn publish(context: &Context, mirror: &Mutex<Mirror>, mut messages: Vec<NewMessage>) {
+/// `replayed` has the topics whose retained messages a subscription has replayed.
+async fn publish(
+    context: &Context,
+    mirror: &Mutex<Mirror>,
+    mut messages: Vec<NewMessage>,
+    replayed: &HashSet<String>,
+) {
     let Some(stream) = &context.stream else { return };
-    let health = &context.health;
     let mut backoff = Backoff::default();
     let mut count = messages.len();
     while count > 0 {
         let outcomes = context
             .publish(Feed::Bridge, &stream.name, messages[..count].to_vec())
             .await;
-        let failed = outcomes
-            .iter()
-            .position(|outcome| matches!(outcome, Outcome::Failed(_)));
+        let must_wait = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_) | Outcome::OnlyAbsent(_));
+        let failed = outcomes.iter().position(must_wait);
+        let mut refused = Vec::new();
         for (message, outcome) in messages.drain(..failed.unwrap_or(outcomes.len())).zip(&outcomes) {
             if let Outcome::Refused(reason) = outcome {
-                note_refusal(health, reason, &message.topic);
+                refused.push((message, reason.as_str()));
             } else {
-                health.counters.received.increment(1);
+                context.health.counters.received.increment(1);
                 if message.retain {
                     mirror.lock().import(&message);
                 }
             }
         }
-        let Some(Outcome::Failed(reason)) = failed.map(|place| &outcomes[place]) else {
-            health.pass(Source::Inbound);
-            count = messages.len();
-            continue;
-        };
-        count = 1;
-        let failure = Failure::new(
-            Kind::Unavailable,
-            format!("cannot publish a message of the remote broker yet: {reason}"),
-        );
-        health.fail(Source::Inbound, &Arc::new(failure));
-        sleep(backoff.next_delay()).await;
+        set_aside(context, stream, &refused, replayed).await;
+        match failed.map(|place| &outcomes[place]) {
+            Some(Outcome::Failed(reason)) => wait(context, &mut backoff, Kind::Unavailable, reason).await,
+            Some(Outcome::OnlyAbsent(reason)) => wait(context, &mut backoff, Kind::Busy, reason).await,
+            _ => context.health.pass(Source::Inbound),
+        }
+        count = if failed.is_some() { 1 } else { messages.len() };
     }
+}
+
+/// Stores refused messages as dead letters. If those have no room, the messages are dropped: one
+/// that can never be published must not stop the bridge.
+async fn set_aside(
+    context: &Context,
+    stream: &Stream,
+    refused: &[(NewMessage, &str)],
+    replayed: &HashSet<String>,
+) {
+    let mut letters = Vec::new();
+    let mut kept = Vec::new();
+    for (message, reason) in refused {
+        // The remote broker keeps a retained message, and replays it for each new connection.
+        if message.qos > 0
+            && !(message.retain && replayed.contains(&message.topic))
+            && let Some(letter) = letter_of(context, stream, message, reason)
+        {
+            letters.push(letter);
+            kept.push((reason, &message.topic));
+        } else {
+            note_refusal(&context.health, DROPPED, reason, &message.topic);
+        }
+    }
+    let (Some(fence), [_, ..]) = (context.fence, &letters[..]) else {
+        return;
+    };
+    let mut backoff = Backoff::default();
+    let event = loop {
+        match context.operator.set_aside(stream, fence, &letters).await {
+            Outcome::Failed(reason) => wait(context, &mut backoff, Kind::Unavailable, &reason).await,
+            Outcome::Refused(cause) => break format!("{DROPPED}, since {cause}"),
+            _ => break "a message of the remote broker became a dead letter".to_owned(),
+        }
+    };
+    for (reason, topic) in kept {
+        note_refusal(&context.health, &event, reason, topic);
+    }
+}
+
+/// Reports a failure, and waits until the next attempt.
+async fn wait(context: &Context, backoff: &mut Backoff, kind: Kind, reason: &str) {
+    let text = format!("cannot publish a message of the remote broker yet: {reason}");
+    context
+        .health
+        .fail(Source::Inbound, &Arc::new(Failure::new(kind, text)));
+    sleep(backoff.next_delay()).await;
 }

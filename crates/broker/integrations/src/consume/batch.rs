@@ -10,9 +10,6 @@ use crate::failure::{Failure, Kind};
 use crate::shape::is_batch_full;
 use crate::target::Context;
 
-/// The most bytes of dead letters in one attempt. They have to fit into one log entry.
-const LETTER_BYTES_MAX: usize = 16 << 20;
-
 /// The result for one message of a record.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Fate {
@@ -144,9 +141,9 @@ impl<'a> Batch<'a> {
                 continue;
             };
             let size = letter.1.publication.len();
-            if size > LETTER_BYTES_MAX {
+            if size > letters::BYTES_MAX {
                 fate.without_letter("it is too large for a dead letter");
-            } else if bytes + size > LETTER_BYTES_MAX {
+            } else if bytes + size > letters::BYTES_MAX {
                 *fate = Fate::Waits("earlier dead letters are being stored".to_owned());
             } else {
                 bytes += size;

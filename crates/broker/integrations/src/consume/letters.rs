@@ -14,6 +14,8 @@ use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
 use super::Record;
 use crate::message::{Message, wire_of};
 
+/// The most bytes of dead letters in one attempt. They have to fit into one log entry.
+pub(crate) const BYTES_MAX: usize = 16 << 20;
 const ID_PROPERTY: &str = "receipt-id";
 /// The property that holds the record's key, percent-encoded. Empty if the record has no key.
 const KEY_PROPERTY: &str = "kafka-key";
@@ -25,7 +27,7 @@ pub(super) enum Letter {
     Record(Box<Message>),
 }
 
-pub(super) fn of_message(message: &NewMessage, publisher: &str, now_ms: u64) -> StreamRecord {
+pub(crate) fn of_message(message: &NewMessage, publisher: &str, now_ms: u64) -> StreamRecord {
     let id = message.id.as_deref().unwrap_or_default();
     let publication = Publication {
         topic: message.topic.clone(),
@@ -59,24 +61,29 @@ pub(super) fn of_record(record: &Record, now_ms: u64) -> StreamRecord {
     }
 }
 
+/// The message of a requeued dead letter that `of_message` has made.
+pub(crate) fn message_of(letter: &Message, now_ms: u64) -> NewMessage {
+    let stored = &letter.publication;
+    let (properties, id) = without_last(letter);
+    NewMessage {
+        topic: stored.topic.clone(),
+        payload: stored.payload.clone(),
+        qos: stored.qos as u8,
+        retain: stored.retain,
+        expiry_s: letter.expiry_s(now_ms),
+        properties,
+        id,
+        ..NewMessage::default()
+    }
+}
+
 /// Reads a requeued dead letter of the consumer with this name as a publisher.
 pub(super) fn read(letter: &Message, publisher: &str, now_ms: u64) -> Letter {
     let stored = &letter.publication;
-    let mut properties = letter.properties();
-    let last = properties.user_properties.pop().map(|(_, value)| value);
-    let last = last.filter(|value| !value.is_empty());
     if stored.publisher == publisher {
-        return Letter::Message(Box::new(NewMessage {
-            topic: stored.topic.clone(),
-            payload: stored.payload.clone(),
-            qos: stored.qos as u8,
-            retain: stored.retain,
-            expiry_s: letter.expiry_s(now_ms),
-            properties,
-            id: last.map(|id| id.to_string()),
-            ..NewMessage::default()
-        }));
+        return Letter::Message(Box::new(message_of(letter, now_ms)));
     }
+    let (properties, last) = without_last(letter);
     let publication = Publication {
         properties: wire_of(&properties),
         ..stored.clone()
@@ -90,6 +97,15 @@ pub(super) fn read(letter: &Message, publisher: &str, now_ms: u64) -> Letter {
 fn with_last(mut properties: MessageProperties, name: &str, value: &str) -> Bytes {
     properties.user_properties.push((name.into(), value.into()));
     wire_of(&properties)
+}
+
+fn without_last(letter: &Message) -> (MessageProperties, Option<String>) {
+    let mut properties = letter.properties();
+    let last = properties
+        .user_properties
+        .pop()
+        .map(|(_, value)| value.to_string());
+    (properties, last.filter(|value| !value.is_empty()))
 }
 
 #[cfg(test)]

@@ -64,10 +64,11 @@ impl Feed {
                 Outcome::OnlyRetained { cause, is_reported }
             }
             _ if is_reported => Outcome::Refused(cause),
-            (Self::Consumer, Uptake::QueuesFull) | (Self::Consumer | Self::Bridge, Uptake::NoRoom) => {
-                Outcome::Failed(cause)
+            (Self::Consumer, Uptake::QueuesFull | Uptake::NoRoom) => Outcome::Failed(cause),
+            // A bridge waits in both cases, and keeps its other direction going.
+            (Self::Consumer, _) | (Self::Bridge, Uptake::AbsentNoRoom | Uptake::NoRoom) => {
+                Outcome::OnlyAbsent(cause)
             }
-            (Self::Consumer, _) | (Self::Bridge, Uptake::AbsentNoRoom) => Outcome::OnlyAbsent(cause),
             (Self::Bridge | Self::Republish, _) => Outcome::Refused(cause),
         })
     }
