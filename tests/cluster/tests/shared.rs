@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Client, Cluster};
+use harness::{Client, Cluster, wait_for};
 use mqtt_codec::{Acknowledgement, Packet, ReasonCode};
 use test_cluster::*;
 use tokio::task::block_in_place;
@@ -132,21 +132,63 @@ async fn members_without_a_session_get_no_messages_after_their_node_died() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_qos_2_message_that_a_member_refuses_is_counted() -> Result<()> {
+async fn a_refused_qos_2_message_without_a_group_is_counted() -> Result<()> {
     let cluster = three()?;
     let mut member = persistent(&cluster, 0, "member").await?;
-    subscribe(&mut member, "$share/picky/jobs", 2).await?;
+    subscribe(&mut member, "jobs", 2).await?;
     publish(&mut client(&cluster, 1, "publisher").await?, "jobs", "bad", 2).await?;
     let packet_id = member.expect_publish().await?.packet_id.expect("it has QoS 2");
     let refusal = Acknowledgement::new(packet_id, ReasonCode::UnspecifiedError);
     member.send(&Packet::PubRec(refusal)).await?;
-    member.ping().await?;
-    ensure!(
+    let declined = |node| {
         metric(
             &cluster,
-            0,
-            "flotilla_messages_dropped_total{reason=\"declined\"}"
-        )? == 1.0
-    );
+            node,
+            "flotilla_messages_dropped_total{reason=\"declined\"}",
+        )
+    };
+    let is_counted = async || (0..3).flat_map(declined).sum::<f64>() == 1.0;
+    wait_for(is_counted, RECOVERY).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_qos_2_jobs_become_dead_letters_once_although_their_node_dies() -> Result<()> {
+    let mut cluster = three()?;
+    let mut member = persistent(&cluster, 0, "member").await?;
+    subscribe(&mut member, "$share/picky/jobs", 2).await?;
+    let mut publisher = client(&cluster, 1, "publisher").await?;
+    for number in 0..MESSAGES {
+        publish(&mut publisher, "jobs", &number.to_string(), 2).await?;
+    }
+    for _ in 0..MESSAGES / 2 {
+        refuse_next(&mut member).await?;
+    }
+    block_in_place(|| cluster.kill9(0));
+    wait_member(&cluster, 2, 0, RECOVERY, |member| member.state == "down").await?;
+
+    let mut member = persistent(&cluster, 1, "member").await?;
+    let refusing = async {
+        while refuse_next(&mut member).await.is_ok() {}
+        std::future::pending().await
+    };
+    let are_stored = async || {
+        let groups = cluster.admin_get(1, "/api/v1/streams").unwrap_or_default();
+        groups.contains(&format!("\"dead_letters\":{MESSAGES},")) && groups.contains("\"backlog\":0,")
+    };
+    tokio::select! {
+        stored = wait_for(are_stored, RECOVERY) => stored?,
+        () = refusing => {}
+    }
+    let requeue = "shares dead-letters requeue $share/picky/jobs --all";
+    block_in_place(|| harness::ctl(cluster.admin_addr(1), requeue, ""))?;
+    for number in 0..MESSAGES {
+        expect_text(&mut member, &number.to_string()).await?;
+    }
     Ok(())
+}
+
+async fn refuse_next(member: &mut Client) -> Result<()> {
+    let packet_id = member.expect_publish().await?.packet_id.context("QoS 0")?;
+    let refusal = Acknowledgement::new(packet_id, ReasonCode::UnspecifiedError);
+    member.send(&Packet::PubRec(refusal)).await
 }

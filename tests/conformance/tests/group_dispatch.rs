@@ -208,3 +208,46 @@ async fn one_open_message_does_not_use_up_the_packet_ids() -> Result<()> {
     worker.acknowledge(&open).await?;
     wait_for_groups(&broker, r#""backlog":0,"#).await
 }
+
+#[tokio::test]
+async fn a_refused_qos_2_message_becomes_a_dead_letter_that_can_be_requeued() -> Result<()> {
+    for options in [
+        ConnectOptions::v5("worker"),
+        ConnectOptions::v5("worker").persistent(),
+    ] {
+        let (broker, mut device) = declared(&["t"], "").await?;
+        publish_all(&mut device, "t", 0..30, 2).await?;
+        let worker = Client::connect(broker.mqtt_addr(), options).await?;
+        let mut worker = joined(worker, "$share/g/t", 2).await?;
+        for number in 0..30 {
+            let job = worker.expect_publish().await?;
+            ensure!(text(&job) == number.to_string());
+            if number < 10 {
+                worker.acknowledge(&job).await?;
+            } else {
+                let packet_id = job.packet_id.context("QoS 0")?;
+                let pubrec = Acknowledgement::new(packet_id, ReasonCode::PayloadFormatInvalid);
+                worker.send(&Packet::PubRec(pubrec)).await?;
+            }
+        }
+        // The last refusals are stored although the connection is over.
+        worker.disconnect().await?;
+        wait_for_groups(&broker, r#""dead_letters":20,"#).await?;
+        let letters = broker.admin_get("/api/v1/streams/dead-letters?name=%24share%2Fg%2Ft")?;
+        ensure!(
+            letters.contains("PUBREC") && letters.contains("worker"),
+            "{letters}"
+        );
+        let dropped = "flotilla_messages_dropped_total{reason=\"declined\"} 0\n";
+        ensure!(broker.admin_get("/metrics")?.contains(dropped));
+
+        let mut mended = member(&broker, ConnectOptions::v5("mended"), "t").await?;
+        harness::ctl(
+            broker.admin_addr(),
+            "shares dead-letters requeue $share/g/t --all",
+            "",
+        )?;
+        ensure!(take(&mut mended, 20).await? == texts(10..30));
+    }
+    Ok(())
+}

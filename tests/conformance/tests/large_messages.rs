@@ -84,3 +84,27 @@ async fn the_largest_will_fits_into_connect() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_large_qos_2_messages_completes_although_its_pubrels_come_last() -> Result<()> {
+    let broker = with_config("")?;
+    let mut archive = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("archive")).await?;
+    archive.subscribe("files", 0).await?;
+    let mut gateway = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("gateway").persistent()).await?;
+    let mut ids = Vec::new();
+    for _ in 0..12 {
+        let id = gateway
+            .send_publish(Message::new("files", vec![0; 8 << 20]).qos(2))
+            .await?;
+        let id = id.expect("it has QoS 2");
+        let code = gateway.expect_pubrec(id).await?.reason_code;
+        ensure!(!code.is_error(), "{code:?} after {} messages", ids.len());
+        ids.push(id);
+    }
+    for id in ids {
+        gateway.send_pubrel(id).await?;
+        gateway.expect_pubcomp(id).await?;
+        ensure!(archive.receive().await?.publication.payload_len() == 8 << 20);
+    }
+    Ok(())
+}

@@ -219,3 +219,36 @@ fn chosen(client: &str, share_filter: &str, payload: &str) -> Append {
         ..Append::default()
     }
 }
+
+/// Refuses all deliveries of `member_of_two_shares`.
+fn refuse_all(shard: &mut Shard, epoch: u64) {
+    shard.apply(Command::Acknowledge(cluster_proto::Acknowledge {
+        client: "c".into(),
+        epoch,
+        ranges: vec![cluster_proto::SequenceRange { first: 0, last: 9 }],
+        outcomes: vec![cluster_proto::ReceiptKind::Refused.into()],
+        ..cluster_proto::Acknowledge::default()
+    }));
+}
+
+#[test]
+fn a_refused_qos_2_message_of_a_group_waits_in_the_outbox_as_a_dead_letter() {
+    let mut shard = Shard::new();
+    let epoch = member_of_two_shares(&mut shard);
+    refuse_all(&mut shard, epoch);
+    refuse_all(&mut shard, epoch);
+    shard.restart();
+    assert_eq!(handed_over(&shard), of_g(&["exactly"]));
+    assert_eq!(shard.state.outbox_refusal(1).unwrap().member, "c");
+    shard.drain_outbox();
+    assert!(shard.state.outbox_refusal(1).is_none() && shard.bodies.is_empty());
+}
+
+#[test]
+fn a_refused_qos_2_message_in_an_old_entry_is_only_removed() {
+    let mut shard = Shard::new();
+    shard.protocol = cluster_state::protocol::KEPT_MESSAGES - 1;
+    let epoch = member_of_two_shares(&mut shard);
+    refuse_all(&mut shard, epoch);
+    assert!(handed_over(&shard).is_empty() && shard.bodies.is_empty());
+}

@@ -221,6 +221,38 @@ fn a_repeated_message_of_an_outbox_is_stored_once() {
 }
 
 #[test]
+fn a_refused_qos_2_message_is_a_dead_letter_once_even_in_a_full_group() {
+    let mut shard = filled(GROUP, 3);
+    let trim = Trim {
+        bytes_max: Some(1),
+        refuses_until_ms: u64::MAX,
+        ..Trim::default()
+    };
+    shard.apply(command(Action::Trim(trim), None));
+    let from_outbox = |source_number| AppendRecord {
+        source_shard: Some(3),
+        source_number,
+        ..AppendRecord::default()
+    };
+    for transferred in [None, Some(2), Some(1), Some(2)].map(|number| number.map(from_outbox)) {
+        let set_aside = cluster_proto::SetAside {
+            count: 1,
+            transferred,
+        };
+        shard.apply(command(Action::SetAside(set_aside), body(7, 10)));
+        shard.restart();
+    }
+    let letters = shard.state.partition(STREAM).unwrap().dead_letters();
+    assert_eq!(
+        letters
+            .blocks_from(0)
+            .map(|(_, numbers)| numbers.len())
+            .sum::<u64>(),
+        2
+    );
+}
+
+#[test]
 fn limits_in_commands_of_version_0_2_drop_the_oldest_or_the_new_message() {
     for (drop_oldest, kept) in [(true, [3, 4]), (false, [0, 1])] {
         let mut shard = filled(GROUP, 0);

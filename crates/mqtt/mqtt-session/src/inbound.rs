@@ -62,10 +62,13 @@ pub(crate) struct Inbound {
     /// QoS 2 messages received on this connection.
     unreleased: BTreeMap<PacketId, Unreleased>,
     unreleased_bytes: usize,
-    /// Packet ids of QoS 2 messages from earlier connections. The client may have forgotten them,
-    /// and then it never sends their PUBREL.
-    earlier: BTreeSet<PacketId>,
+    earlier: Option<Box<EarlierIds>>,
 }
+
+/// Packet ids of QoS 2 messages from earlier connections. The client may have forgotten them, and
+/// then it never sends their PUBREL.
+#[derive(Debug)]
+struct EarlierIds(BTreeSet<PacketId>);
 
 impl Inbound {
     pub(crate) fn new(
@@ -73,6 +76,7 @@ impl Inbound {
         unreleased_bytes_max: usize,
         earlier: impl IntoIterator<Item = PacketId>,
     ) -> Self {
+        let earlier = BTreeSet::from_iter(earlier);
         Self {
             receive_maximum,
             unreleased_bytes_max,
@@ -81,8 +85,13 @@ impl Inbound {
             copies: 0,
             unreleased: BTreeMap::new(),
             unreleased_bytes: 0,
-            earlier: earlier.into_iter().collect(),
+            earlier: (!earlier.is_empty()).then(|| Box::new(EarlierIds(earlier))),
         }
+    }
+
+    /// Changes the limit. Messages that are above the new one stay.
+    pub(crate) fn set_unreleased_bytes_max(&mut self, bytes: usize) {
+        self.unreleased_bytes_max = bytes;
     }
 
     pub(crate) fn publish(
@@ -230,7 +239,11 @@ impl Inbound {
     }
 
     pub(crate) fn is_unreleased(&self, packet_id: PacketId) -> bool {
-        self.unreleased.contains_key(&packet_id) || self.earlier.contains(&packet_id)
+        self.unreleased.contains_key(&packet_id)
+            || self
+                .earlier
+                .as_ref()
+                .is_some_and(|ids| ids.0.contains(&packet_id))
     }
 
     /// Whether a QoS 2 message is being routed, so that its PUBREC has not been sent.
@@ -240,7 +253,7 @@ impl Inbound {
     }
 
     pub(crate) fn release(&mut self, packet_id: PacketId) -> bool {
-        self.forget(packet_id) || self.earlier.remove(&packet_id)
+        self.forget(packet_id) || self.earlier.as_mut().is_some_and(|ids| ids.0.remove(&packet_id))
     }
 
     fn forget(&mut self, packet_id: PacketId) -> bool {

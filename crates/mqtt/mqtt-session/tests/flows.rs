@@ -213,7 +213,7 @@ fn a_refused_pubrec_ends_the_delivery() {
         .unwrap();
     assert!(matches!(
         server.actions[..],
-        [Action::Refused(ReasonCode::QuotaExceeded)]
+        [Action::Refused(ReasonCode::QuotaExceeded, None)]
     ));
     assert_eq!(server.session.in_flight(), 0);
 }
@@ -663,4 +663,22 @@ fn qos_2_without_room_is_a_fault_while_earlier_ones_are_being_stored() {
         [Action::Publish { .. }, Action::Overrun(_)]
     ));
     assert_eq!(server.sent(), []);
+}
+
+#[test]
+fn qos_2_without_pubrel_grows_with_the_room_and_keeps_its_limit_without_any() {
+    let mut server = Server::new(|_| {}, Some(ResumedSession::default()));
+    let mut is_taken = |packet_id, room, bytes| {
+        let Packet::Publish(mut publish) = publish(QoS::ExactlyOnce, Some(packet_id)) else {
+            unreachable!("it is a PUBLISH");
+        };
+        publish.publication = publish.publication.with_payload(vec![0; bytes].into());
+        server.session.set_unreleased_room(room);
+        server.actions.clear();
+        server.take(Packet::Publish(publish)).is_ok()
+            && matches!(server.actions[..], [Action::Publish { .. }])
+    };
+    assert!(is_taken(1, 0, 3000) && is_taken(2, 0, 3000));
+    assert!(is_taken(3, 20_000, 6000));
+    assert!(!is_taken(4, 14_000, 6000));
 }

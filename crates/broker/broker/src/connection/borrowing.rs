@@ -15,6 +15,7 @@ mod joining;
 mod membership;
 mod offset;
 mod partition;
+mod refusal;
 mod sending;
 mod suspicion;
 mod transfer;
@@ -30,6 +31,7 @@ use mqtt_codec::PacketId;
 use mqtt_session::Subscription;
 
 pub(super) use joining::{Joining, choose_stream, join};
+pub(super) use refusal::refused;
 
 use super::handle::SessionHandle;
 use crate::node::Node;

@@ -6,14 +6,16 @@
 
 use std::task::{Context, Poll};
 
-use mqtt_codec::Packet;
+use mqtt_codec::{Packet, QoS};
 use mqtt_session::Action;
 use tokio::time::Instant;
 
+use super::borrowing::refused;
 use super::publishing::{PendingPublish, fail, refuse_alias};
 use super::{Answer, Connection, End, Stream};
 use crate::limits::decision::Fault;
 use crate::net::arrivals;
+use crate::node::Node;
 use crate::routing::mailbox::Close;
 
 /// Reading pauses at this many unacknowledged messages. This bounds clients before MQTT 5.0, which
@@ -21,6 +23,17 @@ use crate::routing::mailbox::Close;
 const UNACKNOWLEDGED_MAX: usize = 4096;
 /// A connection that is taken over stops reading after this many bytes.
 const LAST_BYTES_MAX: u64 = 16 << 10;
+
+/// The bytes that a client's QoS 2 messages without PUBREL may take beyond the default limit of a
+/// queue. Their PUBRELs may wait behind a long burst. They may take as much as remains until room
+/// is tight, so a client that never releases them stops halfway.
+fn unreleased_room(node: &Node) -> usize {
+    if node.live().queues.bytes_max.is_some() {
+        return 0;
+    }
+    let until_tight = node.cluster.room().verdict().until_tight;
+    usize::try_from(until_tight.disk_bytes).unwrap_or(usize::MAX)
+}
 
 impl<S: Stream> Connection<S> {
     pub(super) fn may_read(&self) -> bool {
@@ -190,6 +203,9 @@ impl<S: Stream> Connection<S> {
         }
         if let Packet::Publish(publish) = &packet {
             self.publishing.count(client, publish);
+            if publish.qos == QoS::ExactlyOnce {
+                client.session.set_unreleased_room(unreleased_room(&client.node));
+            }
         }
         let handled = self
             .contained(|Self { client, .. }| client.session.handle(packet, client.steady, &mut client.out));
@@ -239,7 +255,7 @@ impl<S: Stream> Connection<S> {
             Action::Overrun(packet_id) => fail(client, Some(packet_id), "", Fault::Congested)?,
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),
-            Action::Refused(reason_code) => client.node.audit.declined(client.id(), reason_code),
+            Action::Refused(reason_code, shared) => refused(client, reason_code, shared),
             Action::Subscribe(request) => self.subscribe_with_next(request),
             Action::Unsubscribe(packet) => self.subscribe_handler().unsubscribe(packet)?,
             Action::Authenticate(packet) => {

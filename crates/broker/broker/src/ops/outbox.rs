@@ -11,6 +11,7 @@
 
 mod overtaking;
 mod permission;
+mod refusals;
 mod stages;
 
 use std::sync::Arc;
@@ -203,6 +204,7 @@ impl OutboxSender<'_> {
         self.overtaking
             .leave_out_waiting(&node.dispatcher, &mut messages)
             .await;
+        self.store_refused(&mut messages, terms.gaps).await?;
         let has_chosen = assign(&node.dispatcher, self.shard, &messages).await?;
         // A chosen member without a session does not recognize a repetition.
         let may_mark_later =

@@ -8,6 +8,7 @@ use cluster_proto::{Acknowledge, ReceiptKind, Receive, ShardResponse, Tracking};
 
 use super::session::SessionId;
 use super::{ApplyContext, Effect, ShardState, answer};
+use crate::protocol;
 
 impl ShardState {
     /// Removes completed deliveries. Accepted from a closed connection too, as long as no other one
@@ -39,6 +40,12 @@ impl ShardState {
                 .get(id)
                 .and_then(|session| session.queue.first_in(range.first..=range.last))
             {
+                if outcome == ReceiptKind::Refused
+                    && delivery.qos() == 2
+                    && context.protocol >= protocol::KEPT_MESSAGES
+                {
+                    self.keep_refused(context, id, delivery, effects);
+                }
                 self.finish(context, id, sequence, delivery.message(), outcome, effects);
             }
         }

@@ -1,6 +1,7 @@
 //! Messages that are accepted but not yet delivered to all destinations: QoS 2 messages after their
 //! PUBREL, wills, presence events, receipts, due timers, and unfinished messages of former members
-//! of shared subscriptions.
+//! of shared subscriptions. A QoS 2 message that a member has refused also passes through it, on
+//! its way to the dead letters.
 //!
 //! The outbox is replicated, so these messages survive a node's failure. The shard's leader sends
 //! them in the order of their numbers, and then commits their removal.
@@ -12,7 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_proto::{
-    Author, OutboxGaps, OutboxRecord, PresenceEvent, Publication, TimerRecord, outbox_record::Body,
+    Author, DeadLetter, OutboxGaps, OutboxRecord, PresenceEvent, Publication, TimerRecord,
+    outbox_record::Body,
 };
 use prost::Message;
 
@@ -115,6 +117,8 @@ struct Item {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     items: BTreeMap<u64, Item>,
+    /// The `Shared` items that become dead letters, by their numbers.
+    refusals: BTreeMap<u64, DeadLetter>,
     /// The highest number of each client with a message in the outbox.
     last: BTreeMap<Arc<str>, u64>,
     next_number: u64,
@@ -137,6 +141,7 @@ impl Outbox {
     pub(crate) fn restore(next_number: u64, overtaken_to: u64) -> Self {
         Self {
             items: BTreeMap::new(),
+            refusals: BTreeMap::new(),
             last: BTreeMap::new(),
             next_number,
             checkpointed: next_number,
@@ -177,6 +182,15 @@ impl Outbox {
     pub(crate) fn push(&mut self, body: OutboxBody, client: &str) {
         self.insert(self.next_number, body, client);
         self.next_number += 1;
+    }
+
+    /// Records that a member has refused the message with this number.
+    pub(crate) fn set_refusal(&mut self, number: u64, letter: DeadLetter) {
+        self.refusals.insert(number, letter);
+    }
+
+    pub(crate) fn refusal(&self, number: u64) -> Option<&DeadLetter> {
+        self.refusals.get(&number)
     }
 
     fn insert(&mut self, number: u64, body: OutboxBody, client: &str) {
@@ -255,6 +269,7 @@ impl Outbox {
 
     pub(crate) fn remove(&mut self, number: u64) -> Option<OutboxBody> {
         let Item { body, client } = self.items.remove(&number)?;
+        self.refusals.remove(&number);
         if let Some(count) = self.paced.of(&body) {
             count.all -= 1;
             count.overtaken -= usize::from(number <= self.overtaken_to);
@@ -309,6 +324,8 @@ impl Outbox {
         };
         let message = body.message();
         self.insert(number, body, &client);
+        self.refusals
+            .extend(record.refusal.map(|letter| (number, letter)));
         Ok(message)
     }
 
@@ -323,7 +340,8 @@ impl Outbox {
         while changes.len() < max
             && let Some((number, item)) = new.next()
         {
-            changes.insert(record::outbox_key(kind, *number), Some(encode(&item.body)));
+            let encoded = encode(&item.body, self.refusal(*number));
+            changes.insert(record::outbox_key(kind, *number), Some(encoded));
             self.checkpointed = number + 1;
         }
         self.done.is_empty() && new.next().is_none()
@@ -331,12 +349,13 @@ impl Outbox {
 
     pub(crate) fn records(&self, kind: record::Kind, changes: &mut Changes) {
         for (number, item) in &self.items {
-            changes.insert(record::outbox_key(kind, *number), Some(encode(&item.body)));
+            let encoded = encode(&item.body, self.refusal(*number));
+            changes.insert(record::outbox_key(kind, *number), Some(encoded));
         }
     }
 }
 
-fn encode(body: &OutboxBody) -> Vec<u8> {
+fn encode(body: &OutboxBody, refusal: Option<&DeadLetter>) -> Vec<u8> {
     let (body, share, author) = match body {
         OutboxBody::Message(id) => (Body::Message(id.encode()), "", None),
         OutboxBody::Will(publication, author) => {
@@ -359,6 +378,7 @@ fn encode(body: &OutboxBody) -> Vec<u8> {
         body: Some(body),
         share_filter: share.to_owned(),
         author,
+        refusal: refusal.cloned(),
     }
     .encode_to_vec()
 }

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    BuryBlock, DeadLetter, Fence, Publication, ReadDeadLetters, SetAside, ShardCommand, Stream, StreamBlock,
-    StreamRecord, TakeDeadLetters, partition_command::Action,
+    BuryBlock, DeadLetter, Fence, Publication, ReadDeadLetters, SetAside, ShardCommand, ShardId, Stream,
+    StreamBlock, StreamRecord, TakeDeadLetters, partition_command::Action, shard_command::Command,
 };
 use cluster_state::{Block, Offsets};
 use prost::Message;
 
 use super::{StreamError, Streams};
+use crate::base::ProposeError;
 use crate::local::retry;
 
 /// Maximum number of dead letters that one log entry requeues or discards.
@@ -146,11 +147,46 @@ impl Streams {
         for (failures, records) in in_blocks(letters, DeadLetter::encoded_len) {
             let count = records.len() as u32;
             let body = block_body(records, failures);
-            let mut command = Action::SetAside(SetAside { count }).command(stream.id, 0, Some(body));
+            let set_aside = SetAside {
+                count,
+                transferred: None,
+            };
+            let mut command = Action::SetAside(set_aside).command(stream.id, 0, Some(body));
             command.fence = Some(Box::new(fence));
             commands.push(command);
         }
         Ok(self.append(stream, 0, commands).await? == letters.len() as u64)
+    }
+
+    /// The failure of a message in a shard's outbox, if a member has refused it.
+    ///
+    /// # Errors
+    /// The message has left the outbox, or the shard has left this node.
+    pub fn refusal_in_outbox(&self, shard: ShardId, number: u64) -> Result<Option<DeadLetter>, ProposeError> {
+        let replica = self.shards.slot(shard).and_then(|slot| slot.replica());
+        replica.ok_or(ProposeError::Busy)?.machine.read(|state| {
+            if !state.outbox_contains(number) {
+                return Err(ProposeError::Busy);
+            }
+            Ok(state.outbox_refusal(number).cloned())
+        })
+    }
+
+    /// Changes the command that appends a message, so that it stores it as a dead letter.
+    pub fn as_dead_letter(mut command: ShardCommand, letter: DeadLetter) -> ShardCommand {
+        if let Some(Command::Partition(partition)) = &mut command.command
+            && let Some(Action::Append(append)) = &partition.action
+            && let Some(body) = &mut partition.body
+        {
+            let failure = block_body(Vec::new(), vec![letter]).payload;
+            body.payload = [&body.payload[..], &failure[..]].concat().into();
+            let transferred = Some(append.clone());
+            partition.action = Some(Action::SetAside(SetAside {
+                count: 1,
+                transferred,
+            }));
+        }
+        command
     }
 
     /// The commands that make dead letters of these messages.

@@ -104,6 +104,10 @@ impl Overtaking {
         !self.lost.is_empty()
     }
 
+    pub(super) fn is_lost(&self, shard: ShardId) -> bool {
+        self.lost.contains(&shard)
+    }
+
     pub(super) fn has_waiting(&self) -> bool {
         self.waiting_since.is_some()
     }
@@ -166,7 +170,7 @@ impl Overtaking {
         messages.retain(|message| {
             let keys = OrderKeys::of(message);
             let path = Path::of(message, dispatcher.cluster.shards().count());
-            let lacks_store = matches!(path, Path::Retained(shard) if self.lost.contains(&shard));
+            let lacks_store = matches!(path, Path::Retained(shard) if self.is_lost(shard));
             let lacks_route = routed_topic(message).is_some_and(|topic| routes.get(&topic).is_none());
             if lacks_store || lacks_route {
                 self.make_wait(keys);

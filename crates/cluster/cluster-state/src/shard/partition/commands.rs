@@ -20,7 +20,7 @@ use super::{Partition, Partitions, Store};
 use crate::Offsets;
 use crate::shard::answer::appended;
 use crate::shard::messages::size_of;
-use crate::shard::sources::SourceCommand;
+use crate::shard::sources::{SourceCommand, Sources};
 use crate::shard::{ApplyContext, Effect, OutboxBody, ShardState, StreamDrop, answer, record};
 
 /// New blocks of a backlog up to this size are kept in memory for its members.
@@ -51,6 +51,21 @@ fn unplanned(stream: u64) -> Partition {
         plan,
         ..Partition::default()
     }
+}
+
+/// Records the outbox that a message comes from. Returns false if it has come before.
+fn note_source(sources: &mut Sources, stream: u64, append: &AppendRecord) -> bool {
+    let name = append
+        .source_shard
+        .map(|_| stream.to_string())
+        .unwrap_or_default();
+    let source = SourceCommand::ShareFrom(&name, append.source_floor);
+    if sources.has(append.source_shard, append.source_number, source) {
+        return false;
+    }
+    let gaps = append.source_gaps.as_deref();
+    sources.note(append.source_shard, append.source_number, gaps, source);
+    true
 }
 
 impl ShardState {
@@ -120,23 +135,9 @@ impl ShardState {
                 answer::rejected(Reason::StaleEpoch)
             }
             Some(Action::Append(append)) => {
-                let name = append
-                    .source_shard
-                    .map(|_| stream.to_string())
-                    .unwrap_or_default();
-                let source = SourceCommand::ShareFrom(&name, append.source_floor);
-                if self
-                    .sources
-                    .has(append.source_shard, append.source_number, source)
-                {
+                if !note_source(&mut self.sources, stream, &append) {
                     return appended(0, 0);
                 }
-                self.sources.note(
-                    append.source_shard,
-                    append.source_number,
-                    append.source_gaps.as_deref(),
-                    source,
-                );
                 let keeps_backlogs = self.queue_room.as_ref().is_some_and(|room| room.keeps_backlogs);
                 partition.append(context, &append, keeps_backlogs, body, store)
             }
@@ -149,7 +150,14 @@ impl ShardState {
                 partition.dead_letter(&block.offsets, context, body, store);
                 answer::done()
             }
-            Some(Action::SetAside(SetAside { count })) => partition.set_aside(context, count, body, store),
+            Some(Action::SetAside(set_aside)) => {
+                if let Some(append) = &set_aside.transferred
+                    && !note_source(&mut self.sources, stream, append)
+                {
+                    return appended(0, 0);
+                }
+                partition.set_aside(context, &set_aside, body, store)
+            }
             Some(Action::TakeDeadLetters(take)) => {
                 appended(partition.take_dead_letters(context, &take, body, store), 0)
             }
@@ -249,11 +257,14 @@ impl Partition {
     fn set_aside(
         &mut self,
         context: &ApplyContext,
-        count: u32,
+        set_aside: &SetAside,
         body: Publication,
         store: &mut Store<'_>,
     ) -> ShardResponse {
-        if count == 0 || context.now_ms < self.refuses_until_ms {
+        let count = set_aside.count;
+        // The group has accepted a transferred message before, and this is its only copy.
+        let is_refused = set_aside.transferred.is_none() && context.now_ms < self.refuses_until_ms;
+        if count == 0 || is_refused {
             return appended(0, count);
         }
         let id = context.message();
