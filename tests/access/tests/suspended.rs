@@ -55,8 +55,13 @@ async fn suspended_subscription_delivers_again_once_the_rules_allow_it() -> Resu
         ensure!(order(&world, &mut device, "denied").await?.is_empty());
         apply(&world, RIGHT).await?;
         device.ping().await?;
+        let expected: &[&str] = if qos == 0 {
+            &["allowed"]
+        } else {
+            &["denied", "allowed"]
+        };
         ensure!(
-            order(&world, &mut device, "allowed").await? == ["allowed"],
+            order(&world, &mut device, "allowed").await? == expected,
             "QoS {qos}"
         );
         apply(&world, WRONG).await?;
@@ -87,9 +92,121 @@ async fn device_that_sleeps_through_the_correction_gets_its_messages() -> Result
 }
 
 #[tokio::test]
+async fn held_messages_arrive_once_and_in_order_beside_allowed_ones_in_flight() -> Result<()> {
+    for qos in [1, 2] {
+        let world = with_rules(RIGHT)?;
+        let mut device = suspended(&world, "orders/#", qos).await?;
+        let mut sender = world.client(CARL, ConnectOptions::v5("sender")).await?;
+        let mut open = Vec::new();
+        for number in 0..100 {
+            let payload = number.to_string();
+            sender
+                .publish(Message::new("orders/1", &payload).qos(qos))
+                .await?;
+            sender.publish(Message::new("mark", &payload).qos(1)).await?;
+            let mark = device.expect_publish().await?;
+            ensure!(mark.publication.topic().as_str() == "mark");
+            if number % 30 == 0 {
+                open.push(mark);
+            } else {
+                device.acknowledge(&mark).await?;
+            }
+        }
+        // A change that allows nothing more sends nothing.
+        apply(&world, &format!("{WRONG}allow subscribe other\n")).await?;
+        ensure!(order(&world, &mut device, "100").await?.is_empty());
+        apply(&world, RIGHT).await?;
+        for number in 0..=100 {
+            let held = device.receive().await?;
+            ensure!(
+                held.publication.topic().as_str() == "orders/1" && !held.dup,
+                "{held:?}"
+            );
+            ensure!(
+                held.publication.payload() == number.to_string(),
+                "{number}: {held:?}"
+            );
+            ensure!(open.iter().all(|mark| mark.packet_id != held.packet_id));
+        }
+        ensure!(order(&world, &mut device, "new").await? == ["new"]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn held_messages_outlast_reconnects_and_a_kill() -> Result<()> {
+    let mut world = with_rules(RIGHT)?;
+    let mut first = suspended(&world, "orders/#", 2).await?;
+    ensure!(order(&world, &mut first, "1").await?.is_empty());
+    first.disconnect().await?;
+    let mut second = device(&world, "device").await?;
+    ensure!(order(&world, &mut second, "2").await?.is_empty());
+    world.broker.kill9();
+    world.write("rules", RIGHT)?;
+    world.broker.restart()?;
+    let mut third = device(&world, "device").await?;
+    let mut orders = Vec::new();
+    // The acknowledgements of marks may have been lost.
+    while orders.len() < 2 {
+        let message = third.receive().await?.publication;
+        if message.topic().as_str() != "mark" {
+            orders.push(message.payload());
+        }
+    }
+    ensure!(orders == ["1", "2"]);
+    Ok(())
+}
+
+fn with_settings(rules: &str, settings: &str) -> Result<World> {
+    let config =
+        format!("[access]\nrules = 'FILES/rules'\n[auth]\npassword_file = 'FILES/users'\n{settings}");
+    world(&[("users", MADE_BY_MOSQUITTO), ("rules", rules)], &config)
+}
+
+#[tokio::test]
+async fn denied_messages_of_a_wide_subscription_do_not_wait() -> Result<()> {
+    let world = with_settings(RIGHT, "wide_subscriptions = 'filter'\n")?;
+    let mut device = suspended(&world, "orders/#", 1).await?;
+    ensure!(!device.subscribe("#", 1).await?.is_error());
+    let mut sender = world.client(CARL, ConnectOptions::v5("sender")).await?;
+    sender.publish(Message::new("secret", "secret").qos(1)).await?;
+    ensure!(order(&world, &mut device, "held").await?.is_empty());
+    apply(&world, "allow all #\n").await?;
+    ensure!(device.receive().await?.publication.payload() == "held");
+    ensure!(world.counter("flotilla_messages_dropped_total{reason=\"declined\"}")? == 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn gap_before_a_held_message_is_announced_once_with_that_message() -> Result<()> {
+    let world = with_settings(RIGHT, "[queues]\nmessages_max = 3\nwhen_full = 'drop-oldest'\n")?;
+    suspended(&world, "orders/#", 1).await?.disconnect().await?;
+    // The first connection has sent nothing, so the queue may drop any message.
+    world.wait_offline("device").await?;
+    let mut sender = world.client(CARL, ConnectOptions::v5("sender")).await?;
+    for topic in ["orders/1", "orders/2", "orders/3", "orders/4", "mark"] {
+        sender.publish(Message::new(topic, "").qos(1)).await?;
+    }
+    let mut device = device(&world, "device").await?;
+    for (topic, expected) in [("mark", None), ("orders/3", Some("2")), ("orders/4", None)] {
+        let message = device.receive().await?.publication;
+        let properties = message.properties().user_properties;
+        let missed = properties.iter().find(|(name, _)| name == "missed-messages");
+        ensure!(message.topic().as_str() == topic, "{message:?}");
+        ensure!(
+            missed.map(|(_, count)| &**count) == expected,
+            "{topic}: {missed:?}"
+        );
+        apply(&world, RIGHT).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn suspended_subscription_can_be_removed() -> Result<()> {
     let world = with_rules(RIGHT)?;
     let mut device = suspended(&world, "orders/#", 1).await?;
+    ensure!(order(&world, &mut device, "held").await?.is_empty());
     ensure!(device.unsubscribe(&["orders/#"]).await?.reason_codes == [ReasonCode::Success]);
     apply(&world, RIGHT).await?;
     device.ping().await?;

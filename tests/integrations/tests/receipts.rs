@@ -206,6 +206,8 @@ async fn drops_at_delivery_name_their_reason() -> Result<()> {
     let is_denied = async || app.publish(probe.clone()).await.ok() == Some(ReasonCode::NotAuthorized);
     wait_for(is_denied, LIMIT).await?;
     let mut door = resume(&node, "door").await?;
+    // The command waits as long as its subscription is suspended.
+    door.unsubscribe(&["commands/door"]).await?;
     dropped(&mut app, "door", "denied").await?;
     ensure!(door.receive_all().await?.is_empty());
     Ok(())

@@ -1,5 +1,6 @@
 //! Wrong access rules are in force throughout the load. A device subscribes before that, and never
-//! again: it relies on Session Present. Once the rules are corrected, it must get messages.
+//! again: it relies on Session Present. Once the rules are corrected, it must get all its
+//! messages in order, including those that were denied meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,15 @@ impl Mistake {
         let mut device = connect_at_last(world.any_node(), session(&name)).await?;
         ensure!(!device.subscribe(&name, 1).await?.is_error());
         device.disconnect().await?;
+        let mut sender =
+            connect_at_last(world.any_node(), ConnectOptions::v5(format!("{name} calling"))).await?;
+        ensure!(
+            !sender
+                .publish(Message::new(&name, "early").qos(1))
+                .await?
+                .is_error()
+        );
+        sender.disconnect().await?;
         set_rules(
             world,
             Some(format!(
@@ -72,11 +82,17 @@ impl Mistake {
         );
         set_rules(world, None).await?;
         sender.publish(Message::new(name, "allowed").qos(1)).await?;
-        let received = device
-            .receive()
-            .await
-            .context("wrong rules have cost a subscription")?;
-        ensure!(received.publication.payload() == "allowed");
+        for expected in ["early", "denied", "allowed"] {
+            let received = device
+                .receive()
+                .await
+                .context("wrong rules have cost a subscription")?;
+            let payload = received.publication.payload();
+            ensure!(
+                payload == expected,
+                "wrong rules have cost a message: {payload:?} came before {expected:?}"
+            );
+        }
         Ok(())
     }
 }

@@ -7,6 +7,7 @@
 //! dropped.
 
 mod behind;
+mod denied;
 mod farewell;
 mod live;
 mod live_order;
@@ -37,6 +38,8 @@ use super::client::Failure;
 use super::subscribing::Subscriptions;
 use super::throttle::DeliveryLimiter;
 use super::{Client, End, Operation};
+use denied::HeldMessages;
+pub(super) use denied::report_denied;
 use live_order::LiveOrder;
 use own_messages::{OwnMessages, OwnTurn};
 use retained::Cursors;
@@ -49,7 +52,7 @@ pub(super) struct Delivering {
     limiter: Option<Box<DeliveryLimiter>>,
     /// The next number to fetch from the replicated queue.
     fetch_from: u64,
-    /// The replicated queue has no unsent messages before this number.
+    /// The replicated queue has no unsent messages before this number, except parked or held ones.
     sent_to: u64,
     /// The hash of the client id, which marks its own messages.
     client_key: u64,
@@ -72,6 +75,8 @@ struct Work {
     own_turn: OwnTurn,
     /// The client's own messages that wait for retained ones, if any.
     own: Option<Box<OwnMessages>>,
+    /// The denied messages that wait in the replicated queue, if any.
+    held: Option<Box<HeldMessages>>,
     /// The measurement of the client's speed, while it has no room for shared messages.
     behind: Option<Box<behind::Period>>,
     /// The wait for the last messages of a client that has to move.
@@ -149,6 +154,7 @@ impl Delivering {
         cx: &mut Context<'_>,
     ) -> Result<bool, End> {
         let mut progress = self.poll_live_order(&client.handle, cx);
+        self.expire_held(client);
         let mut is_room_kept = false;
         if let Some(borrowing) = subscriptions.borrowing_mut()
             && self.work.pull
@@ -162,7 +168,7 @@ impl Delivering {
             }
         }
         if !is_room_kept {
-            self.pull(client, operation)?;
+            progress |= self.pull(client, subscriptions, operation)?;
         }
         let leading = self.work.leading;
         self.send_waiting(client);
@@ -197,6 +203,7 @@ impl Delivering {
             paced,
             client.session.window_deadline(),
             work.acknowledge_at.map(NonZeroU64::get),
+            work.held.as_ref().and_then(|held| held.deadline(client)),
             work.behind.as_ref().map(|period| period.ends_at),
             work.farewell.as_ref().map(|farewell| farewell.ends_at),
         ];

@@ -151,13 +151,20 @@ impl Delivering {
         own.live.push(message);
     }
 
-    /// Whether a fetched message is passed by, because it was sent before or is parked now.
+    /// Whether a fetched message is passed by, because it was sent or held before, or is parked.
     pub(super) fn passes_by(&mut self, client: &Client, queued: &Queued) -> bool {
         let is_released = |own: &OwnMessages| own.released.binary_search(&queued.sequence).is_ok();
         if self.work.own.as_deref().is_some_and(is_released) {
             return false;
         }
-        if queued.sequence < client.session.next_sequence() {
+        if let Some(held) = &self.work.held
+            && held.contains(queued.sequence)
+        {
+            return queued.sequence < held.checked_to;
+        }
+        let is_parked = |own: &OwnMessages| own.parked.binary_search(&queued.sequence).is_ok();
+        if queued.sequence < client.session.next_sequence() || self.work.own.as_deref().is_some_and(is_parked)
+        {
             return true;
         }
         let message = &queued.publication;

@@ -17,6 +17,7 @@ use mqtt_session::{Delivery, DeliveryEnd, DeliveryOutcome};
 use smallvec::SmallVec;
 
 use super::Delivering;
+use crate::connection::subscribing::Subscriptions;
 use crate::connection::{Client, End, Operation, next_commit_ms};
 use crate::routing::mailbox::{Close, Event};
 use crate::routing::message::{from_stored, qos_of};
@@ -47,8 +48,14 @@ impl Delivering {
         self.sent_to >= sequence
     }
 
-    /// Fetches messages, as far as the client's window has room.
-    pub(super) fn pull(&mut self, client: &mut Client, operation: &Operation) -> Result<(), End> {
+    /// Fetches messages, as far as the client's window has room. Returns true after a batch of which
+    /// nothing was sent: millions of such messages may follow, so other tasks get their turn.
+    pub(super) fn pull(
+        &mut self,
+        client: &mut Client,
+        subscriptions: &mut Subscriptions,
+        operation: &Operation,
+    ) -> Result<bool, End> {
         let out_max = client.out_max();
         while self.work.pull
             && !self.work.is_queue_paused
@@ -67,6 +74,7 @@ impl Delivering {
                 } if messages.is_empty() => {
                     self.work.pull = false;
                     self.sent_to = self.sent_to.max(next_sequence);
+                    self.finish_check(client, subscriptions, next_sequence);
                     self.copies_fetched(usize::MAX);
                     // A SUBSCRIBE under way, or a further page of retained messages, may still add
                     // copies.
@@ -78,6 +86,7 @@ impl Delivering {
                 } => {
                     self.fetch_from = next_sequence;
                     self.catch_up_with_mailbox(client);
+                    let written = client.out.len();
                     for queued in messages {
                         if self.passes_by(client, &queued) {
                             continue;
@@ -94,13 +103,16 @@ impl Delivering {
                             self.fetch_from = queued.sequence;
                             break;
                         }
-                        self.send_queued(client, queued);
+                        self.send_queued(client, subscriptions, queued);
                     }
                     self.sent_to = self.fetch_from;
+                    if client.out.len() == written {
+                        return Ok(true);
+                    }
                 }
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     fn fetch(&self, client: &Client) -> Fetch {
@@ -123,13 +135,16 @@ impl Delivering {
         )
     }
 
-    fn send_queued(&mut self, client: &mut Client, queued: cluster::Queued) {
+    fn send_queued(
+        &mut self,
+        client: &mut Client,
+        subscriptions: &mut Subscriptions,
+        mut queued: cluster::Queued,
+    ) {
+        let missed = self.release_held(&queued);
         if queued.received {
             client.session.send_pubrel(queued.sequence, &mut client.out);
             return;
-        }
-        if queued.missed > 0 {
-            client.session.miss_before(queued.sequence, queued.missed);
         }
         let Some(message) = from_stored(&queued.publication) else {
             return;
@@ -139,11 +154,6 @@ impl Delivering {
         let is_copy = queued.retain && !message.retain;
         self.copies_fetched(usize::from(is_copy));
         let topic = queued.publication.topic.as_str();
-        if is_copy && self.work.superseded.replaces(topic, &queued.publication.payload) {
-            return client
-                .session
-                .skip_durable(queued.sequence, DeliveryEnd::Outdated);
-        }
         // A copy stored by another broker version has no publisher; it is not a new value.
         let is_published = !(queued.retain && queued.publication.publisher.is_empty());
         let is_new_value = message.retain && is_published && self.awaits_copies();
@@ -151,12 +161,24 @@ impl Delivering {
             publication: message.publication,
             qos,
             retain: queued.retain,
-            subscription_ids: SmallVec::from_vec(queued.subscription_ids),
+            subscription_ids: SmallVec::from_vec(std::mem::take(&mut queued.subscription_ids)),
             expires_at: message.expires_at.map(u64::from),
             share: None,
         });
         // Access rules may have changed since it was queued.
-        let Some(delivery) = delivery.filter(|delivery| client.may_receive(delivery)) else {
+        let delivery = delivery.filter(|delivery| client.may_receive(delivery));
+        if delivery.is_none() && self.hold(client, subscriptions, &queued) {
+            return;
+        }
+        if missed > 0 {
+            client.session.miss_before(queued.sequence, missed);
+        }
+        if is_copy && self.work.superseded.replaces(topic, &queued.publication.payload) {
+            return client
+                .session
+                .skip_durable(queued.sequence, DeliveryEnd::Outdated);
+        }
+        let Some(delivery) = delivery else {
             client.session.skip_durable(queued.sequence, DeliveryEnd::Denied);
             return;
         };

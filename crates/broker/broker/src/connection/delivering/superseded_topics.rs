@@ -17,7 +17,8 @@ const TOPICS_MAX: usize = 100_000;
 /// The latest values sent to a client while copies are waiting for it.
 #[derive(Default)]
 pub(super) struct SupersededTopics {
-    topics: HashMap<Box<str>, SentValue>,
+    /// Boxed, to keep an idle connection small.
+    topics: Option<Box<SentValues>>,
     /// Whether the session's replicated queue may hold copies.
     pub(super) in_queue: bool,
     /// Whether copies are being read for a SUBSCRIBE.
@@ -25,6 +26,8 @@ pub(super) struct SupersededTopics {
     /// Number of the current SUBSCRIBE.
     subscribe_number: u64,
 }
+
+type SentValues = HashMap<Box<str>, SentValue>;
 
 /// The last value of a topic that the client was sent.
 struct SentValue {
@@ -60,10 +63,11 @@ impl SupersededTopics {
             digest: digest(payload),
             subscribe_number: self.subscribe_number,
         };
-        if let Some(known) = self.topics.get_mut(topic) {
+        let topics = self.topics.get_or_insert_default();
+        if let Some(known) = topics.get_mut(topic) {
             *known = value;
-        } else if self.topics.len() < TOPICS_MAX {
-            self.topics.insert(topic.into(), value);
+        } else if topics.len() < TOPICS_MAX {
+            topics.insert(topic.into(), value);
         } else {
             metrics.overtaking(Overtaking::TooManyTopics);
         }
@@ -71,7 +75,7 @@ impl SupersededTopics {
 
     /// Whether the client has a newer value than this copy.
     pub(super) fn replaces(&self, topic: &str, copy: &[u8]) -> bool {
-        let sent = self.topics.get(topic);
+        let sent = self.topics.as_ref().and_then(|topics| topics.get(topic));
         sent.is_some_and(|sent| sent.digest != digest(copy))
     }
 
@@ -81,19 +85,17 @@ impl SupersededTopics {
 
     /// Forgets a value that was sent before the SUBSCRIBE with this number: its copy is newer.
     pub(super) fn forget_older(&mut self, topic: &str, subscribe_number: u64) {
-        if self
-            .topics
-            .get(topic)
-            .is_some_and(|sent| sent.subscribe_number < subscribe_number)
+        if let Some(topics) = &mut self.topics
+            && topics
+                .get(topic)
+                .is_some_and(|sent| sent.subscribe_number < subscribe_number)
         {
-            self.topics.remove(topic);
+            topics.remove(topic);
         }
     }
 
     /// Forgets all values. Call this when no copies are waiting.
     pub(super) fn clear(&mut self) {
-        if !self.topics.is_empty() {
-            self.topics = HashMap::default();
-        }
+        self.topics = None;
     }
 }

@@ -164,7 +164,11 @@ async fn a_copy_in_the_queue_of_a_persistent_session_does_not_come_behind_the_va
     connection.delivering.queue_grew();
     connection
         .delivering
-        .pull(&mut connection.client, &connection.operation)
+        .pull(
+            &mut connection.client,
+            &mut connection.attachment.subscriptions,
+            &connection.operation,
+        )
         .unwrap();
 
     let expected = [("t/1", "new"), ("t/2", "old")];

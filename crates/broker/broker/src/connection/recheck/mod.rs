@@ -117,6 +117,9 @@ impl AccessHandler<'_> {
     /// Takes the current permissions, and checks the will and the subscriptions against them.
     fn renew_permissions(&mut self, changed: Changed) -> Result<(), End> {
         let client = &mut *self.client;
+        if self.delivering.holds_denied() && !client.access.is_current(&*client.node.authenticator) {
+            self.delivering.recheck_held();
+        }
         let mut grants = client.access.grants.take();
         if let Some(grants) = &mut grants {
             grants.forget_published();

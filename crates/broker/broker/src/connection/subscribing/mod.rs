@@ -34,7 +34,7 @@ use super::asking::Wanted;
 use super::delivering::retained_page::Part;
 use super::{Answer, Borrowing, Client, Delivering, End, Operation, Publishing};
 use first_page::AnnounceResult;
-use resume::StoredSubscription;
+use resume::{StoredSubscription, Suspension};
 use subscribe::{PendingSubscribe, Stored, SubscribeCheck};
 
 /// The subscriptions of a connection.
@@ -46,6 +46,7 @@ pub(super) struct Subscriptions {
     borrowing: Option<Box<Borrowing>>,
     /// The end of the queue when the session was resumed.
     resumed_queue_end: u64,
+    suspension: Option<Box<Suspension>>,
 }
 
 /// A subscription of this connection in the router.
@@ -214,7 +215,15 @@ pub(super) struct SubscribeHandler<'a> {
 impl SubscribeHandler<'_> {
     pub(super) fn continue_with(&mut self, step: Step) -> Result<(), End> {
         match step {
-            Step::Asked(request, decided) => self.subscribe_decided(request, decided),
+            Step::Asked(request, decided) => {
+                let is_new_grant = |((filter, qos), is_allowed): &(Wanted, bool)| {
+                    *is_allowed && !self.client.access.is_granted(filter, *qos)
+                };
+                if decided.iter().flatten().any(is_new_grant) {
+                    self.delivering.recheck_held();
+                }
+                self.subscribe_decided(request, decided);
+            }
             Step::Checking(check) => self.check_filters(check),
             Step::Denied => return Err(End::Denied),
             Step::Failed(fault) => return Err(End::Fault(fault)),
@@ -223,7 +232,16 @@ impl SubscribeHandler<'_> {
             Step::Stored(stored) => self.enter_stored(*stored),
             Step::Announced(pending, announced) => self.subscribe_announced(pending, announced),
             Step::Queued(pending, parts) => self.finish_subscribe(pending, parts),
-            Step::Unsubscribe(packet, result) => self.finish_unsubscribe(packet, result)?,
+            Step::Unsubscribe(packet, result) => {
+                if packet
+                    .filters
+                    .iter()
+                    .any(|name| self.subscriptions.is_suspended(name))
+                {
+                    self.delivering.recheck_held();
+                }
+                self.finish_unsubscribe(packet, result)?;
+            }
             Step::Forgotten(packet, codes) => self.forget_next(packet, codes),
         }
         Ok(())

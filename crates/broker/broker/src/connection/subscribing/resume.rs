@@ -12,11 +12,12 @@ use cluster::proto::{self, Connected, RetainedPosition, StreamPosition, shard_co
 use hash_maps::HashMap;
 use mqtt_codec::{QoS, RetainHandling, SubscriptionOptions};
 use mqtt_session::{StreamChoice, Subscription};
-use mqtt_topic::SubscriptionFilter;
+use mqtt_topic::{FilterTree, SubscriptionFilter};
 
 use super::{RoutedSubscription, Subscriptions};
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::connection::FILTERS_PER_BATCH;
+use crate::connection::delivering::report_denied;
 use crate::connection::handle::SessionHandle;
 use crate::limits::tenants::CountedSubscription;
 use crate::routing::message::qos_of;
@@ -29,6 +30,15 @@ pub(super) struct StoredSubscription {
     subscription: Subscription,
     reader: Option<StreamPosition>,
     retained: Option<RetainedPosition>,
+}
+
+/// The subscriptions that were suspended at the resume, as far as they add to the queue.
+#[derive(Default)]
+pub(super) struct Suspension {
+    /// Their names. Some may have been allowed or removed since.
+    names: FilterTree<Vec<ByteString>>,
+    /// The time since which earlier connections have held back their messages.
+    denied_since_ms: Option<u64>,
 }
 
 /// Denied shared subscriptions whose queued messages go to other members.
@@ -92,6 +102,11 @@ impl Subscriptions {
                 }
             }
         }
+        if let Some(suspension) = &mut self.suspension {
+            suspension.denied_since_ms = connected.denied_since_ms;
+        } else if connected.denied_since_ms.is_some() {
+            report_denied(handle, false);
+        }
         hand_over(handle, shares.suspended, Vec::new(), connected.sent_before);
         hand_over(
             handle,
@@ -150,6 +165,12 @@ impl Subscriptions {
         if is_shared {
             shares.suspended.push(name.to_string());
         }
+        if options.qos > QoS::AtMostOnce && stream.is_none() {
+            let names = &mut self.suspension.get_or_insert_default().names;
+            names
+                .get_or_insert_with(filter.filter(), Vec::new)
+                .push(name.clone());
+        }
         let name = name.clone();
         let suspended = RoutedSubscription {
             qos: options.qos as u8,
@@ -161,6 +182,27 @@ impl Subscriptions {
             suspended: Some(Box::new(stored)),
         };
         self.by_name.insert(name, Box::new(suspended));
+    }
+
+    pub(super) fn is_suspended(&self, name: &str) -> bool {
+        self.by_name
+            .get(name)
+            .is_some_and(|known| known.suspended.is_some())
+    }
+
+    /// Whether a suspended subscription matches a topic in the cluster's view.
+    pub(crate) fn is_suspended_for(&self, topic: &str) -> bool {
+        let mut is_found = false;
+        if let Some(suspension) = &self.suspension {
+            suspension.names.for_each_match(topic, |names| {
+                is_found |= names.iter().any(|name| self.is_suspended(name));
+            });
+        }
+        is_found
+    }
+
+    pub(crate) fn take_denied_since_ms(&mut self) -> Option<u64> {
+        self.suspension.as_mut()?.denied_since_ms.take()
     }
 
     /// Enters suspended subscriptions into the router.
