@@ -189,12 +189,17 @@ async fn qos_2_handshakes_of_a_publisher_continue_after_a_reconnect() -> Result<
 
 #[tokio::test]
 async fn connack_has_the_session_expiry_if_the_broker_changes_it() -> Result<()> {
-    let client = connected(ConnectOptions::v5(unique("forever")).session_expiry(u32::MAX)).await?;
+    let forever = ConnectOptions::v5(unique("forever")).session_expiry(u32::MAX);
+    let broker = with_config("[limits]\nsession_expiry_max = '1h'")?;
+    let client = harness::Client::connect(broker.mqtt_addr(), forever.clone()).await?;
     let granted = client.connack().properties.session_expiry_interval;
-    ensure!(
-        granted.is_some_and(|seconds| seconds > 0 && seconds < u32::MAX),
-        "the broker has a maximum: {granted:?}"
-    );
+    ensure!(granted == Some(3600), "the broker has a maximum: {granted:?}");
+    let granted = connected(forever)
+        .await?
+        .connack()
+        .properties
+        .session_expiry_interval;
+    ensure!(granted.is_none(), "by default there is no maximum: {granted:?}");
     let client = connected(ConnectOptions::v5(unique("short")).session_expiry(5)).await?;
     let granted = client.connack().properties.session_expiry_interval;
     ensure!(granted.is_none_or(|seconds| seconds == 5), "{granted:?}");

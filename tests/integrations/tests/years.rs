@@ -1,5 +1,6 @@
 //! Nodes that live for long: pauses, holidays and slow traffic, with clocks that the tests move on.
 
+mod forgotten;
 mod frozen;
 mod machines;
 mod whole_year;
@@ -11,7 +12,7 @@ use machines::{DAY_S, Machines, PATIENCE};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_data_leaves_a_quiet_disk_and_expired_sessions_are_named() -> Result<()> {
-    let mut machines = Machines::start(1, "[storage]\nshards = 1\n")?;
+    let mut machines = Machines::start(1, "[storage]\nshards = 1\n[limits]\nsession_expiry_max = '7d'\n")?;
     let mut absent = machines
         .connect(0, ConnectOptions::v311("absent").resume())
         .await?;

@@ -403,7 +403,7 @@ async fn open_node(
         registry: Arc::clone(&registry),
         metrics: Arc::clone(&metrics),
         outboxes: Arc::clone(outboxes),
-        expired: ExpiredSessions::new(config.limits.session_expiry_max.as_secs_u32()),
+        expired: ExpiredSessions::new(config.limits.session_expiry_max_s()),
         moves: Arc::new(Semaphore::new(1)),
         node: Arc::clone(&node_cell),
     });
@@ -436,7 +436,7 @@ fn cluster_config(config: &Config, peers: transport::TcpNet) -> cluster::Config 
         adopts_shards: config.storage.shards.is_none(),
         awaits_restore: config.cluster.await_restore,
         queue_memory_bytes: config.queues.node_bytes_max.get(),
-        session_expiry_max_s: config.limits.session_expiry_max.as_secs_u32(),
+        session_expiry_max_s: config.limits.session_expiry_max_s(),
         has_rounds: config.durability.rounds,
         checkpoint_interval: config.storage.checkpoint_interval.get(),
         checkpoint_log_bytes: config.storage.checkpoint_log_bytes.get(),

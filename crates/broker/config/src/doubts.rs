@@ -31,17 +31,16 @@ impl Config {
             (
                 "session_expiry_max",
                 self.limits.session_expiry_max,
-                "every session ends with its connection, and its queue is lost",
+                "every session ends with its connection, and its queue is lost. Remove the key",
             ),
             (
                 "will_delay_max",
-                self.limits.will_delay_max,
-                "every will is published at once",
+                Some(self.limits.will_delay_max),
+                "every will is published at once. Write a long time such as \"3650d\"",
             ),
         ] {
-            if value == TimeSpan::ZERO {
-                let message =
-                    format!("0s does not lift this limit: {effect}. Write a long time such as \"3650d\"");
+            if value == Some(TimeSpan::ZERO) {
+                let message = format!("0s does not lift this limit: {effect}");
                 doubts.push(Problem::new(format!("limits.{key}"), message));
             }
         }

@@ -257,7 +257,10 @@ section! {
         client_id_bytes_max: u16 = 256, 23 => 65_535;
         /// Longest session expiry interval. Longer ones are reduced to this, and CONNACK says so.
         /// 0s: every session ends with its connection.
-        session_expiry_max: TimeSpan = TimeSpan::from_days(7), TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_294);
+        /// Not set: a session lasts as long as its client asks, with MQTT 3 for ever. Shortly before
+        /// room gets tight or `sessions_max` is reached, sessions that have been away for over seven
+        /// days are ended, until they hold a tenth.
+        session_expiry_max: Option<TimeSpan> = None, TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_294);
         /// Longest will delay interval. Longer ones are reduced to this.
         will_delay_max: TimeSpan = TimeSpan::from_days(1), TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_294);
         /// Longest keep alive, in whole seconds (Server Keep Alive in CONNACK). 0s: the client's
@@ -315,6 +318,13 @@ section! {
         /// counted. A message of 100 bytes takes about 0.5 KiB, so the default has room for a burst
         /// of 80,000.
         live_bytes_max: ByteSize = ByteSize::from_mib(48), ByteSize::from_kib(1) => ByteSize::from_gib(1);
+    }
+}
+
+impl Limits {
+    /// The longest session expiry interval in seconds. `u32::MAX` means that a session never expires.
+    pub fn session_expiry_max_s(&self) -> u32 {
+        self.session_expiry_max.map_or(u32::MAX, TimeSpan::as_secs_u32)
     }
 }
 

@@ -24,8 +24,9 @@ pub use offsets::Offsets;
 pub use placement::shard_of;
 pub use shard::{
     ApplyContext, BeforeRewind, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind,
-    FORGOTTEN_AFTER_MS, Footprint, GrowingQueue, Item, MessageCopy, MessageId, OUTBOX_BATCH_MAX, OutboxBody,
-    OutboxItem, OutboxMarks, OwnedSession, Partition, PendingTimer, QueueItem, REFERENCE_BYTES, Receipt,
-    SessionCopy, SessionView, ShardState, StreamDrop, is_other_user, source_number,
+    FORGOTTEN_AFTER_MS, Footprint, ForgottenSession, GrowingQueue, Item, MessageCopy, MessageId,
+    OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks, OwnedSession, Partition, PendingTimer, QueueItem,
+    REFERENCE_BYTES, Receipt, SessionCopy, SessionView, ShardState, StreamDrop, TenantKey, is_other_user,
+    source_number,
 };
 pub use spread::{copies, spread, spread_around};

@@ -7,6 +7,7 @@ mod census;
 mod comparison;
 mod continuity;
 mod drain;
+mod forgotten;
 mod inspect;
 mod leave;
 mod measure;
@@ -29,6 +30,7 @@ use crate::shard::Shards;
 
 pub use census::Census;
 pub use comparison::{Comparison, KeyDifference};
+pub(crate) use forgotten::ForgottenSessions;
 pub use inspect::{
     ClusterRefusals, Gathered, REPEATABLE_ID_PREFIX, RouteView, SessionDetails, ShardItems, ShardUnavailable,
 };

@@ -29,7 +29,7 @@ pub struct ServerLimits {
     pub topic_bytes_max: usize,
     /// Maximum length of a client id in bytes.
     pub client_id_bytes_max: usize,
-    /// Maximum session expiry interval in seconds.
+    /// Maximum session expiry interval in seconds; `u32::MAX` for no maximum.
     pub session_expiry_max: u32,
     /// Maximum will delay in seconds.
     pub will_delay_max: u32,

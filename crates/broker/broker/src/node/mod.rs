@@ -301,7 +301,7 @@ fn server_limits(config: &Config) -> ServerLimits {
         topic_levels_max: usize::from(limits.topic_levels_max),
         topic_bytes_max: usize::from(limits.topic_bytes_max),
         client_id_bytes_max: usize::from(limits.client_id_bytes_max),
-        session_expiry_max: limits.session_expiry_max.as_secs_u32(),
+        session_expiry_max: limits.session_expiry_max_s(),
         will_delay_max: limits.will_delay_max.as_secs_u32(),
         keep_alive_max: limits.keep_alive_max.as_secs_u32() as u16,
         maximum_qos: QoS::try_from(mqtt.maximum_qos).unwrap_or(QoS::ExactlyOnce),

@@ -1,5 +1,5 @@
-//! Logs and lists the sessions that have expired. A device with MQTT 3.1.1 cannot be told the
-//! server's limit, so only the operator can find out why its messages are gone.
+//! Logs and lists the sessions that have expired, or were ended after a long absence. Their clients
+//! are not told the reason, so only the operator can find out why their messages are gone.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,6 +31,23 @@ struct Expired {
     at: Instant,
     interval: TimeSpan,
     setting: &'static str,
+    /// Whether it was ended early, because `setting` was nearly used up.
+    is_forgotten: bool,
+}
+
+impl Expired {
+    fn reason(&self) -> String {
+        let Self {
+            interval, setting, ..
+        } = self;
+        if self.is_forgotten {
+            format!(
+                "the session was ended after an absence of {interval}, because {setting} was nearly used up"
+            )
+        } else {
+            format!("the session expired after {interval}, as set by {setting}")
+        }
+    }
 }
 
 impl ExpiredSessions {
@@ -59,13 +76,26 @@ impl ExpiredSessions {
                 "session expired"
             );
         }
+        self.list(client_id, expiry_s.into(), setting, false);
+    }
+
+    /// Records the end of a session after a long absence, because `limit` was nearly used up.
+    pub(crate) fn note_forgotten(&self, client_id: &str, away_s: u64, limit: &'static str) {
+        if let Some(left_out) = self.lines.line() {
+            info!(?client_id, away_s, limit, left_out, "forgotten session ended");
+        }
+        self.list(client_id, away_s, limit, true);
+    }
+
+    fn list(&self, client_id: &str, after_s: u64, setting: &'static str, is_forgotten: bool) {
         let mut recent = self.recent.lock();
         recent.truncate(KEPT_MAX - 1);
         recent.push_front(Expired {
             client: beginning(client_id).to_owned(),
             at: Instant::now(),
-            interval: TimeSpan::from_secs(expiry_s.into()),
+            interval: TimeSpan::from_secs(after_s),
             setting,
+            is_forgotten,
         });
     }
 
@@ -77,10 +107,7 @@ impl ExpiredSessions {
             action: "resume".to_owned(),
             client: expired.client.clone(),
             kind: RefusalKind::Expiry.as_str().to_owned(),
-            reason: format!(
-                "the session expired after {}, as set by {}",
-                expired.interval, expired.setting
-            ),
+            reason: expired.reason(),
             advice: format!("raise {} if the client stays away for so long", expired.setting),
             ..Refusal::default()
         };

@@ -128,6 +128,10 @@ impl Observer for NodeObserver {
         self.expired.note(client, expiry_s, is_capped);
     }
 
+    fn session_forgotten(&self, client: &str, away_ms: u64, limit: &'static str) {
+        self.expired.note_forgotten(client, away_ms / 1000, limit);
+    }
+
     fn dropped(&self, reason: DropReason, receiver: &DropReceiver, count: u64) {
         let loss = match reason {
             DropReason::QueueFull => Loss::QueueFull,
@@ -195,6 +199,21 @@ impl Observer for NodeObserver {
     fn stored_limits(&self) -> cluster::StoredLimits {
         let node = self.node.get().and_then(Weak::upgrade);
         node.map_or_else(Default::default, |node| node.stored_limits())
+    }
+
+    fn tenant_quota(&self, tenant: &str) -> proto::Amount {
+        let node = self.node.get().and_then(Weak::upgrade);
+        let quotas = node.map_or_else(Default::default, |node| node.tenants().config().of(tenant));
+        proto::Amount {
+            count: quotas.sessions_max.into(),
+            bytes: quotas.stored_bytes_max.get(),
+        }
+    }
+
+    fn session_expiry_max_ms(&self) -> Option<u64> {
+        let node = self.node.get().and_then(Weak::upgrade)?;
+        let limit = node.live().limits.session_expiry_max?;
+        Some(limit.get().as_secs() * 1000)
     }
 
     fn fenced(&self) {

@@ -109,7 +109,7 @@ impl ShardState {
         answer::of(Response::Connected(response))
     }
 
-    fn live_session(&self, client: &str, now_ms: u64) -> Option<&StoredSession> {
+    pub(super) fn live_session(&self, client: &str, now_ms: u64) -> Option<&StoredSession> {
         let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
         session.filter(|session| session.is_alive(now_ms))
     }

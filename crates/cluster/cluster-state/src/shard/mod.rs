@@ -69,7 +69,7 @@ use mqtt_topic::FilterTree;
 
 use crate::Fences;
 
-pub use absence::FORGOTTEN_AFTER_MS;
+pub use absence::{FORGOTTEN_AFTER_MS, ForgottenSession};
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
 pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};

@@ -132,6 +132,8 @@ pub trait Observer: Send + Sync + 'static {
     fn session_expired(&self, client: &str, expiry_s: u32, is_capped: bool) {
         let _ = (client, expiry_s, is_capped);
     }
+    /// This node has ended a session after a long absence, because `limit` was nearly used up.
+    fn session_forgotten(&self, _client: &str, _away_ms: u64, _limit: &'static str) {}
 
     /// Messages for a receiver were dropped.
     fn dropped(&self, reason: DropReason, receiver: &DropReceiver, count: u64);
@@ -165,6 +167,16 @@ pub trait Observer: Send + Sync + 'static {
     /// The present limits on stored data, for the forecast of room.
     fn stored_limits(&self) -> StoredLimits {
         StoredLimits::default()
+    }
+
+    /// The present limits on a tenant's sessions and on its stored bytes. 0: no limit.
+    fn tenant_quota(&self, _tenant: &str) -> cluster_proto::Amount {
+        cluster_proto::Amount::default()
+    }
+
+    /// The present limit on the expiry interval of sessions, if the operator has set one.
+    fn session_expiry_max_ms(&self) -> Option<u64> {
+        None
     }
 
     /// The node has lost its lease. Close all connections.

@@ -9,6 +9,7 @@ use super::Node;
 use crate::base::simulation_env;
 use crate::duties::{Checkpointer, MetaDuties, Rejoin, Repair, RoomWatch, ShardDuties, clock_record, pulse};
 use crate::local::LifeEvent;
+use crate::ops::ForgottenSessions;
 use crate::shard::ShardTarget;
 use crate::ticket_keys::KeySharing;
 
@@ -59,6 +60,7 @@ impl Node {
         self.spawn_endless(async |node| node.streams.run_upkeep().await);
         self.spawn_endless(async |node| node.streams.run_growth().await);
         self.spawn_endless(async |node| node.key_sharing().run().await);
+        self.spawn_endless(async |node| node.forgotten_sessions().run().await);
         self.spawn(async |node| node.meta_duties().run().await);
         self.spawn(async |node| node.shard_duties().run().await);
         self.spawn(async |node| node.checkpointer().run().await);
@@ -88,6 +90,16 @@ impl Node {
             local: &self.local,
             meta: &self.meta,
             shards: &self.shards,
+        }
+    }
+
+    fn forgotten_sessions(&self) -> ForgottenSessions<'_> {
+        ForgottenSessions {
+            local: &self.local,
+            meta: &self.meta,
+            shards: &self.shards,
+            sessions: &self.sessions,
+            ops: &self.ops,
         }
     }
 

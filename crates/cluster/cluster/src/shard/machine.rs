@@ -518,7 +518,9 @@ impl Shard {
                 expiry_s,
                 is_expiry_capped,
             } => {
-                if reason == EndReason::Expired && self.node.remote_owners.leads(self.id) {
+                // A tick also finishes a large session that never expires, but was ended in parts.
+                let has_expired = reason == EndReason::Expired && expiry_s != u32::MAX;
+                if has_expired && self.node.remote_owners.leads(self.id) {
                     observer.session_expired(&client, expiry_s, is_expiry_capped);
                 }
                 observer.session_ended(&client, reason);
