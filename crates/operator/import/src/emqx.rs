@@ -96,7 +96,6 @@ fn with_configuration(
     listeners.retain_mut(|listener| authentication.decide_login(node, listener, output, findings));
     limits::convert(&node.settings, &listeners, output, findings);
     limits::convert_delayed(&node.settings, output, findings);
-    limits::convert_session_expiry(&listeners, output, findings);
     limits::convert_strict_mode(&listeners, output, findings);
     auto_subscribe::convert(node, output, findings);
     integrations::convert(node, output, findings);

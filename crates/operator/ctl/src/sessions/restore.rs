@@ -259,8 +259,8 @@ impl<'a> Restoring<'a> {
         }
         if self.full > 0 {
             eprintln!(
-                "flotilla: to restore whole queues, raise `queues.messages_max` and `queues.bytes_max`. \
-                 Then restore again, before their clients connect"
+                "flotilla: to restore whole queues, remove `queues.messages_max`, `queues.bytes_max` and \
+                 `queues.when_full`, or raise the limits. Then restore again, before their clients connect"
             );
         }
         let mut missing = self.full + self.failed + self.streams.results.failed.streams;

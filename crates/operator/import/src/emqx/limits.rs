@@ -8,9 +8,9 @@ use super::settings::{Setting, Settings};
 
 /// The default of `mqtt.max_packet_size`, which is lower than the one here.
 const PACKET_BYTES_DEFAULT: u64 = 1 << 20;
-/// The default of `max_inflight`. EMQX writes it into its files, and here it would throttle back
-/// ends.
-const IN_FLIGHT_DEFAULT: u64 = 32;
+/// The defaults of `max_inflight` and `max_mqueue_len`, which EMQX writes into its files. Here they
+/// would throttle back ends, and drop messages.
+const WRITTEN_DEFAULTS: [(&str, u64); 2] = [("in_flight_max", 32), ("messages_max", 1000)];
 const UNLIMITED: u64 = u64::MAX;
 
 /// The notation of a limit.
@@ -83,7 +83,7 @@ pub(super) fn convert(
                 .flat_map(|(name, ..)| [listener.get(name), listener.mqtt(name)]);
             let values = found.flatten().map(|setting| parse(setting, unit, findings));
             values
-                .filter(|value| (key, *value) != ("in_flight_max", IN_FLIGHT_DEFAULT))
+                .filter(|value| !WRITTEN_DEFAULTS.contains(&(key, *value)))
                 .min()
                 .or((unit == Unit::Bytes).then_some(PACKET_BYTES_DEFAULT))
         };
@@ -136,33 +136,6 @@ pub(super) fn convert(
     let retained = settings.get("retainer.backend.max_retained_messages");
     if let Some(count) = retained.map(|count| parse(count, Unit::Count, findings)) {
         output.number("limits", "retained_messages_max", count);
-    }
-}
-
-/// Keeps sessions at least as long as EMQX keeps those of MQTT 3. Our limit also holds for
-/// MQTT 5.0, so it is never lowered.
-pub(super) fn convert_session_expiry(
-    listeners: &[Listener<'_>],
-    output: &mut Output,
-    findings: &mut Findings,
-) {
-    let settings = listeners
-        .iter()
-        .filter_map(|listener| listener.mqtt("session_expiry_interval"));
-    let usual_s = config::Limits::default().session_expiry_max.get().as_secs();
-    let mut longest_s = usual_s;
-    for setting in settings {
-        match milliseconds(&setting.value) {
-            Some(time_ms) => longest_s = longest_s.max(time_ms / 1000),
-            None => findings.note(
-                &setting.place,
-                &setting.key,
-                "not converted: set `limits.session_expiry_max`",
-            ),
-        }
-    }
-    if longest_s > usual_s {
-        output.seconds("limits", "session_expiry_max", longest_s);
     }
 }
 

@@ -14,8 +14,8 @@ const PACKET_OVERHEAD: u64 = 64 << 10;
 pub(super) struct Limits {
     /// The lower one of `max_packet_size` and `message_size_limit`.
     packet_bytes: Option<u64>,
-    /// Whether `persistent_client_expiration` is set.
-    has_expiration: bool,
+    /// Whether `max_queued_messages` is 0.
+    has_unlimited_messages: bool,
 }
 
 impl Import {
@@ -42,7 +42,14 @@ impl Import {
         }
         let nearest = match line.key {
             "max_inflight_messages" => output.number("limits", "in_flight_max", unlimited(line.number()?)),
-            "max_queued_messages" => output.number("queues", "messages_max", unlimited(line.number()?)),
+            "max_queued_messages" => {
+                let messages = unlimited(line.number()?);
+                self.limits.has_unlimited_messages = messages == u64::MAX;
+                if self.limits.has_unlimited_messages {
+                    return Ok(true);
+                }
+                output.number("queues", "messages_max", messages)
+            }
             "max_queued_bytes" | "memory_limit" | "max_packet_size" | "message_size_limit" => {
                 return self.bytes(line).map(|()| true);
             }
@@ -55,7 +62,6 @@ impl Import {
             "sys_interval" => output.seconds("mqtt", "sys_interval", line.number()?),
             "persistent_client_expiration" => {
                 let seconds = words::expiration_seconds(line.word())?;
-                self.limits.has_expiration = true;
                 output.seconds("limits", "session_expiry_max", seconds)
             }
             "log_type" => {
@@ -74,7 +80,7 @@ impl Import {
         let bytes = unlimited(line.number()?);
         let nearest = match line.key {
             "max_queued_bytes" | "memory_limit" if bytes == u64::MAX => {
-                let text = "unlimited queues are not possible: the default is used";
+                let text = "the default is used: queues grow while there is room";
                 self.findings.note(&line.place, line.key, text);
                 return Ok(());
             }
@@ -103,8 +109,7 @@ impl Import {
         }
     }
 
-    /// Converts the limits that mosquitto has per listener and this broker per node. Also keeps
-    /// sessions as long as mosquitto does by default.
+    /// Converts the limits that mosquitto has per listener and this broker per node.
     pub(super) fn finish_limits(&mut self, listeners: &[&Listener]) {
         let file = SourceLine::new(&self.main, 0);
         if let Some(qos_max) = listeners.iter().filter_map(|one| one.qos_max).min() {
@@ -122,11 +127,9 @@ impl Import {
                         have none. Set `limits.connections_max` if needed";
             self.findings.note(&file, "max_connections", text);
         }
-        if !self.limits.has_expiration {
-            self.output.seconds("limits", "session_expiry_max", u64::MAX);
-            let text = "sessions of offline clients may stay for ever, as before: lower \
-                        `limits.session_expiry_max` to remove abandoned ones";
-            self.findings.note(&file, "", text);
+        // With `when_full`, a queue does not outgrow the default.
+        if self.limits.has_unlimited_messages && self.output.section("queues").get("when_full").is_some() {
+            self.output.number("queues", "messages_max", u64::MAX);
         }
     }
 }

@@ -71,13 +71,21 @@ fn empty_file_serves_only_this_machine() {
     };
     assert_eq!(listener.bind.to_string(), "127.0.0.1:1883");
     assert_eq!((listener.allow_anonymous, listener.insecure), (Some(true), false));
-    assert_eq!(findings.worst(), Some(Severity::Note));
+    assert_eq!(findings.worst(), None);
 }
 
 #[test]
-fn sessions_without_an_expiration_get_the_longest_lifetime() {
-    let (config, _) = imported("persistence true\n");
-    assert_eq!(config.limits.session_expiry_max.as_secs_u32(), u32::MAX - 1);
+fn sessions_and_queues_without_limits_get_none() {
+    for text in [
+        "persistence true\n",
+        "max_queued_messages 0\nmax_queued_bytes 0\n",
+    ] {
+        let (config, _) = imported(text);
+        assert_eq!(config.limits.session_expiry_max, None);
+        assert_eq!(config.queues, config::Queues::default());
+    }
+    let (config, _) = imported("max_queued_messages 0\nmax_queued_bytes 1000000000\n");
+    assert_eq!(config.queues.messages_max, Some(100_000_000));
 }
 
 #[test]
@@ -134,7 +142,7 @@ fn typical_file_is_converted_completely() {
     assert_eq!(config.queues.bytes().get(), 1_000_000);
     assert_eq!(config.limits.packet_size_max.get(), 65_536);
     assert_eq!(config.limits.keep_alive_max.get().as_secs(), 600);
-    assert_eq!(config.limits.session_expiry_max.get().as_secs(), 14 * 86_400);
+    assert_eq!(config.limits.session_expiry_max_s(), 14 * 86_400);
     assert_eq!(config.mqtt.sys_interval.get().as_secs(), 60);
     assert_eq!(config.log.level, "debug");
     // Differing defaults, plain text, pages of the same host, and full backlogs.
@@ -308,7 +316,7 @@ fn unsupported_options_share_findings() {
     assert_eq!(lines(&findings, Severity::Warning), warned, "{findings}");
     assert_eq!(
         lines(&findings, Severity::Note),
-        [0, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 16]
+        [4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 16]
     );
     let about = |line: usize| {
         let mut all = findings.iter();

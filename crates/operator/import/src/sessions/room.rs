@@ -11,11 +11,11 @@ use crate::output::Output;
 const ENTRY_BYTES: u64 = 17;
 
 /// Raises the limits of `output` that are too low. Without one, warns of them. `configuration` has
-/// the limits so far; a missing key has its default.
+/// the limits so far. A limit that it does not set grows with the room, and stays unset.
 pub(super) fn make(
     database: &Database<'_>,
     configuration: &Table,
-    output: Option<&mut Output>,
+    mut output: Option<&mut Output>,
     place: &SourceLine,
     findings: &mut Findings,
 ) {
@@ -27,21 +27,37 @@ pub(super) fn make(
         "in_flight_max",
         Limits::default().in_flight_max.into(),
     );
-    if messages <= messages_max + window && bytes <= bytes_max {
-        let text = format!(
-            "the restore needs at least {messages} as `queues.messages_max` plus `limits.in_flight_max`, \
-             and {bytes}B as `queues.bytes_max`, and shortens sessions to `limits.session_expiry_max`"
-        );
-        return findings.note(place, "", text);
-    }
     // Twice the need, since more messages arrive before a device returns.
-    let (messages, bytes) = (messages_max.max(2 * messages), bytes_max.max(2 * bytes));
-    let size = ByteSize::from_bytes(bytes);
-    let keys = format!("`queues.messages_max = {messages}` and `queues.bytes_max = \"{size}\"`");
-    if let Some(output) = output {
-        output.number("queues", "messages_max", messages);
-        output.bytes("queues", "bytes_max", bytes);
-        findings.note(place, "", format!("{keys} are set, so that all queues fit"));
+    let mut raised = Vec::new();
+    if messages_max.is_some_and(|max| messages > max + window) {
+        raised.push(format!("`queues.messages_max = {}`", 2 * messages));
+        if let Some(output) = &mut output {
+            output.number("queues", "messages_max", 2 * messages);
+        }
+    }
+    if bytes_max.is_some_and(|max| bytes > max) {
+        raised.push(format!(
+            "`queues.bytes_max = \"{}\"`",
+            ByteSize::from_bytes(2 * bytes)
+        ));
+        if let Some(output) = &mut output {
+            output.bytes("queues", "bytes_max", 2 * bytes);
+        }
+    }
+    let keys = raised.join(" and ");
+    if raised.is_empty() {
+        let text = format!(
+            "if the nodes set these limits, the restore needs at least {messages} as `queues.messages_max` \
+             plus `limits.in_flight_max`, and {bytes}B as `queues.bytes_max`, and shortens sessions to \
+             `limits.session_expiry_max`"
+        );
+        findings.note(place, "", text);
+    } else if output.is_some() {
+        findings.note(
+            place,
+            "",
+            format!("the import sets {keys}, so that all queues fit"),
+        );
     } else {
         let text = format!("the restore would drop queued messages: first set {keys} on all nodes");
         findings.warning(place, "", text);
@@ -97,14 +113,17 @@ fn needed(database: &Database<'_>) -> (u64, u64) {
     (messages, bytes.max(messages * ENTRY_BYTES))
 }
 
-/// The limits of a queue, in messages and in bytes.
-fn limits(configuration: &Table) -> (u64, u64) {
-    let size = value(configuration, "queues", "bytes_max").and_then(Value::as_str);
-    let size = size.and_then(|text| text.parse::<ByteSize>().ok());
-    let default = Queues::default();
+/// The limits that a queue cannot outgrow, in messages and in bytes. `when_full` makes both final.
+fn limits(configuration: &Table) -> (Option<u64>, Option<u64>) {
+    let get = |key| value(configuration, "queues", key);
+    let messages = get("messages_max")
+        .and_then(Value::as_integer)
+        .map(i64::unsigned_abs);
+    let size = get("bytes_max").and_then(|size| size.as_str()?.parse::<ByteSize>().ok());
+    let default = get("when_full").map(|_| Queues::default());
     (
-        number(configuration, "queues", "messages_max", default.messages().into()),
-        size.unwrap_or(default.bytes()).get(),
+        messages.or(default.as_ref().map(|queues| queues.messages().into())),
+        size.or(default.as_ref().map(Queues::bytes)).map(ByteSize::get),
     )
 }
 

@@ -302,6 +302,26 @@ fn long_queues_raise_new_limits_and_warn_of_earlier_ones() {
     backup.make_room(file, Some(&mut output), &earlier, &mut findings);
     assert_eq!(findings.worst(), Some(Severity::Note));
     assert_eq!(output.section("queues").get("messages_max"), Some("200"));
+    assert_eq!(output.section("queues").get("bytes_max"), None);
+}
+
+#[test]
+fn a_queue_beyond_the_defaults_sets_a_limit_only_beside_when_full() {
+    let queue = vec![delivery(0, 0, 1, Stage::Queued); 200_000];
+    let backup = Backup {
+        database: database(vec![message("a")], vec![("c", client(queue))]),
+        backlogs: Vec::new(),
+        now_s: NOW_S,
+    };
+    let (file, earlier) = (Path::new("mosquitto.db"), Path::new("missing.toml"));
+    let (mut output, mut findings) = (Output::new("a test"), Findings::default());
+    backup.make_room(file, None, earlier, &mut findings);
+    backup.make_room(file, Some(&mut output), earlier, &mut findings);
+    assert_eq!(findings.worst(), Some(Severity::Note), "{findings}");
+    assert_eq!(output.section("queues").to_string(), "");
+    output.section("queues").set("when_full", "drop-new");
+    backup.make_room(file, Some(&mut output), earlier, &mut findings);
+    assert_eq!(output.section("queues").get("messages_max"), Some("400000"));
 }
 
 #[test]

@@ -347,23 +347,25 @@ fn a_missing_acl_file_leaves_the_decision_to_the_service() {
 }
 
 #[test]
-fn the_default_window_and_a_short_expiry_are_left_out() {
+fn the_default_window_and_queue_and_any_expiry_are_left_out() {
     let usual = config::Limits::default();
     let mut result = imported(
-        "mqtt { max_inflight = 32, session_expiry_interval = 2h }",
+        "mqtt { max_inflight = 32, max_mqueue_len = 1000, session_expiry_interval = 2h }",
         &[USERS],
     )
     .clean();
     let limits = result.config().limits;
     assert_eq!(limits.in_flight_max, usual.in_flight_max);
-    assert_eq!(limits.session_expiry_max, usual.session_expiry_max);
+    assert_eq!(limits.session_expiry_max, None);
+    assert_eq!(result.config().queues, config::Queues::default());
 
     let mut result = imported(
-        "mqtt { max_inflight = 1, session_expiry_interval = 30d }",
+        "mqtt { max_inflight = 1, max_mqueue_len = 500, session_expiry_interval = 30d }",
         &[USERS],
     )
     .clean();
     let limits = result.config().limits;
     assert_eq!(limits.in_flight_max, 1);
-    assert_eq!(limits.session_expiry_max, config::TimeSpan::from_days(30));
+    assert_eq!(limits.session_expiry_max, None);
+    assert_eq!(result.config().queues.messages_max, Some(500));
 }

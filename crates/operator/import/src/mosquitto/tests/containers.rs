@@ -68,7 +68,7 @@ fn missing_files_are_found_in_folders_beside_the_main_file() {
     let beside: Tree<'_> = &[("auth/list", "# empty"), ("list", "invalid")];
     for line in ["password_file {host}/auth/list", "acl_file {host}/auth/list"] {
         let (_, findings) = import_line(line, &[], beside);
-        assert_eq!(findings.worst(), Some(Severity::Note), "{findings}");
+        assert_eq!(findings.worst(), None, "{findings}");
     }
 }
 
