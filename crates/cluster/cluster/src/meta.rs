@@ -3,11 +3,10 @@
 //! layers.
 
 mod group;
+mod long_keys;
 mod machine;
 mod settings;
 
 pub(crate) use group::{META_TIMEOUT, MetaGroup};
-pub(crate) use machine::{
-    APPLIED, Meta, Tenure, index_of, read_applied, read_records, replace_records, restore,
-};
+pub(crate) use machine::{APPLIED, Meta, Tenure, index_of, read_applied, restore};
 pub(crate) use settings::Agreed;

@@ -23,9 +23,10 @@ mod shard_routes;
 mod table;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_proto::{LogIndex, ShardId};
+use cluster_proto::{LogIndex, ShardId, Size};
 use cluster_state::meta::Patterns;
 use futures_util::future::join_all;
 use mqtt_topic::FilterChanges;
@@ -103,6 +104,11 @@ impl Routes {
         self.meta.read(|state| state.patterns().clone())
     }
 
+    /// The estimated size of all routes on this node.
+    pub fn size(&self) -> Size {
+        self.meta.route_footprint().total()
+    }
+
     /// Counts route changes, which invalidate cached results of `destinations`.
     pub fn changes(&self) -> &FilterChanges {
         &self.shards.context.route_changes
@@ -162,6 +168,8 @@ impl Routes {
             let mut discovery = Discovery::default();
             loop {
                 sleep_until(next_tick(UPKEEP_INTERVAL)).await;
+                let keyed_bytes = self.tables.iter().map(|table| table.read().bytes as u64).sum();
+                self.meta.keyed_route_bytes.store(keyed_bytes, Ordering::Relaxed);
                 if self.local.is_alone() || self.local.lifecycle.is_stopping() {
                     continue;
                 }

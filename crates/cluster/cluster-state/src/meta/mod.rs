@@ -30,7 +30,7 @@ pub use declaration::{PARTITIONS_MAX, declaration_problems};
 pub use discovery::{FILTERS_MIN, SAMPLE_MAX};
 pub use group_room::{GroupLimit, GroupRoom, tenant_of};
 pub use patterns::{Pattern, Patterns};
-pub use routes::{Destination, Destinations, RouteTarget};
+pub use routes::{Destination, Destinations, RouteTarget, RouteTotals};
 pub use settings::SettingDifference;
 pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};
 

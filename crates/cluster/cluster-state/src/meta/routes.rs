@@ -97,6 +97,17 @@ pub enum RouteTarget {
     Shard(u16),
 }
 
+/// The totals of all routes and members of shared subscriptions.
+#[derive(Clone, Copy, Debug)]
+pub struct RouteTotals {
+    /// Their number.
+    pub count: u64,
+    /// The length of their filters and client ids, including those that are hidden.
+    pub bytes: u64,
+    /// The levels of their filters.
+    pub levels: u64,
+}
+
 #[derive(Default, Debug)]
 pub(crate) struct Routes {
     filters: FilterTree<Destinations>,
@@ -108,6 +119,8 @@ pub(crate) struct Routes {
     gone: BTreeMap<u64, u32>,
     /// The filters of the hidden routes.
     to_remove: Vec<(u64, BTreeSet<TopicFilter>)>,
+    /// The length of the filters in `by_target` and `to_remove`.
+    bytes: u64,
     /// A counter that increases whenever the destinations of some topic change.
     generation: u64,
     changed: BTreeSet<TopicFilter>,
@@ -180,6 +193,7 @@ impl Routes {
         if known.is_none() || is_gone {
             let wanted = self.by_target.entry(RouteTarget::Node(node)).or_default();
             wanted.insert(filter.clone());
+            self.bytes += filter.as_str().len() as u64;
         }
         self.changed(filter);
     }
@@ -221,6 +235,7 @@ impl Routes {
                     .entry(RouteTarget::Shard(shard))
                     .or_default()
                     .insert(filter.clone());
+                self.bytes += filter.as_str().len() as u64;
                 self.changed(filter);
             }
         }
@@ -275,6 +290,7 @@ impl Routes {
     }
 
     fn remove_gone_route(&mut self, filter: &TopicFilter, node: u64) {
+        self.bytes -= filter.as_str().len() as u64;
         let removal = self.gone.get(&node).copied().unwrap_or_default();
         if let Some(destinations) = self.filters.get_mut(filter) {
             // The node may have subscribed to the filter again.
@@ -304,6 +320,7 @@ impl Routes {
     }
 
     fn removed(&mut self, filter: &TopicFilter, place: RouteTarget) {
+        self.bytes -= filter.as_str().len() as u64;
         if let Some(wanted) = self.by_target.get_mut(&place) {
             wanted.remove(filter);
             if wanted.is_empty() {
@@ -321,7 +338,7 @@ impl Routes {
         self.changed.insert(filter.clone());
     }
 
-    /// Number of routes in the index by target, for `check`.
+    /// Number of routes in the index by target.
     pub(super) fn listed(&self) -> usize {
         self.by_target.values().map(BTreeSet::len).sum()
     }
@@ -382,6 +399,15 @@ impl MetaState {
     /// All filters with their destinations.
     pub fn routes(&self) -> impl Iterator<Item = (String, Cow<'_, Destinations>)> {
         self.routes.iter()
+    }
+
+    /// The totals of all routes and members of shared subscriptions.
+    pub fn route_totals(&self) -> RouteTotals {
+        RouteTotals {
+            count: (self.routes.listed() + self.shares.len()) as u64,
+            bytes: self.routes.bytes + self.shares.bytes,
+            levels: self.routes.filters.level_count() as u64 + self.shares.levels,
+        }
     }
 
     /// Number of filters in the route table.

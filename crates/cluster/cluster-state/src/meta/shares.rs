@@ -67,9 +67,23 @@ pub(super) struct Shares {
     /// the search continues.
     searches: Vec<(u64, Bound<Key>)>,
     changed: BTreeSet<Key>,
+    /// The length of the keys in `members`.
+    pub(super) bytes: u64,
+    /// The levels of their filters, for which every node's router needs memory.
+    pub(super) levels: u64,
+}
+
+/// The length of a key, and the levels of its filter.
+fn bytes_and_levels((filter, client): &Key) -> (u64, u64) {
+    let levels = filter.split('/').skip(2).count();
+    ((filter.len() + client.len()) as u64, levels as u64)
 }
 
 impl Shares {
+    pub(super) fn len(&self) -> usize {
+        self.members.len()
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, Cow<'_, VersionedMember>)> {
         let all = self.members.iter();
         all.filter_map(move |(key, entry)| Some((key, self.view(entry)?)))
@@ -97,7 +111,19 @@ impl Shares {
 
     pub(super) fn restore(&mut self, key: Key, known: VersionedMember) {
         let changed_after = self.removals;
-        self.members.insert(key, Entry { known, changed_after });
+        let (bytes, levels) = bytes_and_levels(&key);
+        if self.members.insert(key, Entry { known, changed_after }).is_none() {
+            self.bytes += bytes;
+            self.levels += levels;
+        }
+    }
+
+    fn remove(&mut self, key: &Key) {
+        let (bytes, levels) = bytes_and_levels(key);
+        if self.members.remove(key).is_some() {
+            self.bytes -= bytes;
+            self.levels -= levels;
+        }
     }
 
     /// Number of members that changed since the last checkpoint.
@@ -184,7 +210,7 @@ impl Shares {
         self.changed.insert(key.clone());
         match next {
             Some(next) => self.restore(key, next),
-            None => drop(self.members.remove(&key)),
+            None => self.remove(&key),
         }
     }
 }

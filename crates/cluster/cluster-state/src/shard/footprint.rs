@@ -52,7 +52,8 @@ impl Item {
     pub fn cost(self, bytes: usize) -> Size {
         match self {
             Self::Session => SESSION + NEW_BYTE.times(bytes as u64),
-            Self::Retained => RETAINED + NEW_BYTE.times(bytes as u64),
+            // A checkpoint has its topic twice: in the key, and in the value.
+            Self::Retained => RETAINED + NEW_BYTE.times(bytes as u64) + Size::new(bytes as u64 / 2, 0),
             Self::Timer => MESSAGE + TIMER + Size::new(bytes as u64, 0),
         }
     }

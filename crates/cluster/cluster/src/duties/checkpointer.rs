@@ -25,7 +25,8 @@ use crate::time::Ticks;
 const UNWRITTEN_PART_OF_DISK: u64 = 16;
 /// The same holds when they exceed this part of the space that is left until the disk is full.
 const UNWRITTEN_PART_OF_ROOM: u64 = 8;
-/// Unwritten queue entries may take this part of the memory budget, once half of it is in use.
+/// Unwritten queue entries and routes may take this part of the memory budget, once half of it is
+/// in use.
 const UNWRITTEN_PART_OF_MEMORY: u64 = 32;
 /// The longest time between checkpoints while the disk is tight, so that deletions free it soon.
 const TIGHT_INTERVAL: Duration = Duration::from_secs(5);
@@ -153,16 +154,17 @@ impl Checkpointer<'_> {
             || since_last >= TIGHT_INTERVAL && self.shards.room.needs_cleanup()
     }
 
-    /// Whether writing the new queue entries would take much of the memory that is left. No memory
-    /// is reserved for that, so it has to happen while they grow, and the verdict can see its cost.
+    /// Whether writing the new queue entries and routes would take much of the memory that is left.
+    /// That has to happen while they grow, so that the verdict can see its cost.
     fn is_memory_due(&self) -> bool {
         let Some(memory) = self.shards.room.memory_use() else {
             return false;
         };
         let replicas = self.shards.replicas();
-        let unwritten: u64 = replicas
+        let references: u64 = replicas
             .map(|replica| replica.machine.unwritten_reference_bytes())
             .sum();
+        let unwritten = references + self.meta.group.machine.unwritten_bytes();
         memory.in_use > memory.budget / 2 && unwritten > memory.budget / UNWRITTEN_PART_OF_MEMORY
     }
 

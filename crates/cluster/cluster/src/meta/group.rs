@@ -13,7 +13,7 @@ use cluster_proto::{
     Failed, Incarnation, LogIndex, Member, MetaCommand, MetaResponse, NodeId, NodeSettings, Propose,
     RaiseProtocol, ShardId, failed::Reason, meta_command::Command,
 };
-use cluster_state::MetaState;
+use cluster_state::{Footprint, MetaState};
 use futures_util::future::BoxFuture;
 use hash_maps::HashMap;
 use openraft::async_runtime::WatchReceiver;
@@ -50,6 +50,8 @@ pub(crate) struct MetaGroup {
     /// Whether writes to this node's log are late. The replica may then miss an election, so
     /// `leader` goes by the hint.
     pub(crate) is_stalled: AtomicBool,
+    /// The estimated memory of the keyed routes that this node holds in the meta group's place.
+    pub(crate) keyed_route_bytes: AtomicU64,
 }
 
 impl MetaGroup {
@@ -62,7 +64,15 @@ impl MetaGroup {
             group: Arc::new(group),
             leader_hint: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
+            keyed_route_bytes: AtomicU64::new(0),
         })
+    }
+
+    /// The size of all routes on this node, keyed or not.
+    pub(crate) fn route_footprint(&self) -> Footprint {
+        let mut footprint = self.read(MetaState::footprint);
+        footprint.sessions.memory_bytes += self.keyed_route_bytes.load(Ordering::Relaxed);
+        footprint
     }
 
     /// The version of the cluster protocol in use.

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_proto::{Incarnation, LogIndex, MetaCommand, NodeId, ShardId, ShareMember, meta_command};
-use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState};
+use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState, protocol};
 use hash_maps::HashMap;
 use mqtt_topic::FilterChanges;
 use parking_lot::{Mutex, RwLock};
@@ -28,6 +28,7 @@ use prost::Message;
 use storage::{GroupId, Segments, SharedKv, StateStore, StorageError};
 use tokio::sync::{Notify, watch};
 
+use super::long_keys;
 use crate::base::Observer;
 use crate::raft::{Applied, Machine, Responses, SnapshotBodies, take_in_parts};
 
@@ -46,7 +47,7 @@ pub(crate) struct Meta {
     node: NodeId,
     memory: RwLock<AppliedState>,
     checkpointed: Mutex<Option<proto::Applied>>,
-    /// Bytes of the entries applied since the last checkpoint.
+    /// Bytes of the entries applied, and of the hidden routes removed, since the last checkpoint.
     unsaved_bytes: AtomicU64,
     store: Mutex<StateStore>,
     kv: SharedKv,
@@ -175,11 +176,13 @@ impl Meta {
     fn remove_hidden(&self) -> bool {
         let _in_order = self.observer_order.lock();
         let mut effects = Vec::new();
-        let any_left = self
-            .memory
-            .write()
-            .state
-            .remove_hidden(ROUTES_PER_BATCH, &mut effects);
+        let mut memory = self.memory.write();
+        let before = memory.state.route_totals().bytes;
+        let any_left = memory.state.remove_hidden(ROUTES_PER_BATCH, &mut effects);
+        // No log entry has these filters, but the next checkpoint writes them as removed.
+        let removed = before - memory.state.route_totals().bytes;
+        self.unsaved_bytes.fetch_add(removed, Ordering::Relaxed);
+        drop(memory);
         self.apply_effects(effects);
         any_left
     }
@@ -307,7 +310,7 @@ pub(crate) fn restore(store: &StateStore) -> Result<MetaState, StorageError> {
     let mut records = Vec::new();
     store.scan(&[], &mut |key, value| {
         if key != APPLIED {
-            records.push((key.to_vec(), value));
+            records.push(long_keys::from_stored(key, value));
         }
         Ok(())
     })?;
@@ -380,6 +383,9 @@ impl Machine for Meta {
         let mut store = self.store.lock();
         let saved_bytes = self.unsaved_bytes();
         let (changes, applied) = self.take_dirty();
+        // Older versions cannot read hashed keys, and may get this checkpoint as a snapshot.
+        let may_hash = self.read(MetaState::protocol) >= protocol::KEPT_MESSAGES;
+        let changes = long_keys::to_stored(changes, may_hash);
         let place = (APPLIED.to_vec(), Some(applied.encode_to_vec()));
         store.apply(changes.into_iter().chain([place]))?;
         self.kv.checkpoint()?;
@@ -433,7 +439,7 @@ pub(crate) fn read_applied(store: &StateStore) -> Result<Option<proto::Applied>,
 }
 
 /// Reads all records of a store as a snapshot.
-pub(crate) fn read_records(store: &StateStore) -> Result<proto::Snapshot, StorageError> {
+fn read_records(store: &StateStore) -> Result<proto::Snapshot, StorageError> {
     let mut snapshot = proto::Snapshot {
         applied: read_applied(store)?,
         records: Vec::new(),
@@ -451,7 +457,7 @@ pub(crate) fn read_records(store: &StateStore) -> Result<proto::Snapshot, Storag
 }
 
 /// Replaces the records of a store with those of a snapshot.
-pub(crate) fn replace_records(store: &mut StateStore, snapshot: proto::Snapshot) -> Result<(), StorageError> {
+fn replace_records(store: &mut StateStore, snapshot: proto::Snapshot) -> Result<(), StorageError> {
     let applied = snapshot.applied.unwrap_or_default();
     let records = snapshot
         .records

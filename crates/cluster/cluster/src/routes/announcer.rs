@@ -33,6 +33,8 @@ const LINGER: Duration = Duration::from_secs(3);
 /// Maximum number of filters that are checked for changes while the lock is held. Subscribing
 /// clients wait for the lock.
 const CHECKED_MAX: usize = 2048;
+/// A batch ends at this length of its filters. A larger entry may time out, and is then logged again.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Number of this node's connected clients that subscribe to a filter.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -388,17 +390,23 @@ impl Announcer {
             ..Batch::default()
         };
         let mut checked = 0;
+        let mut bytes = 0;
         while batch.changes.len().max(batch.keyed.len()) < CHANGES_MAX
             && checked < CHECKED_MAX
+            && bytes < BATCH_BYTES_MAX
             && let Some(filter) = state.next_changed()
         {
             checked += 1;
+            bytes += filter.len();
             state.add_changes(self.node, filter, patterns, &mut batch);
         }
-        let room = CHANGES_MAX
-            .saturating_sub(batch.changes.len())
-            .min(state.shares.len());
-        batch.changes.extend(state.shares.drain(..room));
+        while batch.changes.len() < CHANGES_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(change) = state.shares.pop_front()
+        {
+            bytes += change.filter.len();
+            batch.changes.push(change);
+        }
         batch.complete = state.changed.is_empty() && state.recheck_from.is_none() && state.shares.is_empty();
         let is_empty = batch.changes.is_empty() && batch.keyed.is_empty() && state.search_after.is_none();
         let is_done = batch.complete && is_empty && *self.done.borrow() >= (state.requested, LogIndex(0));

@@ -19,6 +19,8 @@ use crate::meta::Tenure;
 
 /// Removals that are remembered during a pass of a fill. A further one may leave a useless route.
 const REMOVALS_MAX: usize = 100_000;
+/// The memory of a filter's routes, beyond its text.
+const FILTER_BYTES: usize = 120;
 
 #[derive(Clone, Copy, Debug)]
 struct Route {
@@ -64,6 +66,8 @@ pub(super) struct Table {
     /// The nodes and shards whose routes are still to be read.
     pub(super) unread: BTreeSet<RouteTarget>,
     routes: BTreeMap<Box<str>, Vec<Route>>,
+    /// The estimated memory of `routes`.
+    pub(super) bytes: usize,
     /// Removals that may have overtaken a page of the fill.
     removals: Vec<(Box<str>, Route)>,
 }
@@ -104,6 +108,9 @@ impl Table {
             return;
         }
         let routes = self.routes.entry(filter.into()).or_default();
+        if routes.is_empty() {
+            self.bytes += FILTER_BYTES + filter.len();
+        }
         match routes.iter_mut().find(|known| known.target == route.target) {
             Some(known) if known.version > route.version => {}
             Some(known) => *known = route,
@@ -128,6 +135,7 @@ impl Table {
         routes.retain(keeps);
         if routes.is_empty() {
             self.routes.remove(filter);
+            self.bytes -= FILTER_BYTES + filter.len();
         }
     }
 
@@ -229,8 +237,9 @@ mod tests {
         change(&mut table, false, (2, 4));
         change(&mut table, false, (1, 9));
         assert_eq!(table.find("a", &MetaState::new()).nodes, [7]);
+        assert_eq!(table.bytes, FILTER_BYTES + 1);
         change(&mut table, false, (2, 6));
-        assert_eq!(table.len(), 0);
+        assert_eq!((table.len(), table.bytes), (0, 0));
     }
 
     #[test]

@@ -78,19 +78,22 @@ impl Subscriptions {
         new: usize,
         limits: &Limits,
     ) -> Result<bool, ReasonCode> {
-        if self.by_name.contains_key(&subscription.name) {
+        let name = &subscription.name;
+        if self.by_name.contains_key(name) {
+            client.node.admit_replaced_subscription(client.id(), name);
             return Ok(false);
         }
         let tenant = client.access.tenant.as_deref();
         let is_persistent = client.session.is_durable();
-        let limited = if self.by_name.len() + new >= limits.subscriptions_per_client_max as usize {
+        let existing = self.by_name.len();
+        let limited = if existing + new >= limits.subscriptions_per_client_max as usize {
             Limited::Subscriptions
-        } else if subscription.name.len() > usize::from(limits.topic_bytes_max) {
-            return Err(client.refuse_long_filter(&subscription.name, Limit::TopicBytes));
+        } else if name.len() > usize::from(limits.topic_bytes_max) {
+            return Err(client.refuse_long_filter(name, Limit::TopicBytes));
         } else if let Err(limited) =
             client
                 .node
-                .admit_subscription(tenant, is_persistent, &subscription.name, new)
+                .admit_subscription(tenant, is_persistent, client.id(), name, existing, new)
         {
             limited
         } else {
@@ -98,7 +101,7 @@ impl Subscriptions {
         };
         client.node.metrics.limited(limited);
         let cause = Cause::limited(limited);
-        client.record_refused("subscribe", &subscription.name, ReasonCode::QuotaExceeded, cause);
+        client.record_refused("subscribe", name, ReasonCode::QuotaExceeded, cause);
         Err(ReasonCode::QuotaExceeded)
     }
 }

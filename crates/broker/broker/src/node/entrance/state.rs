@@ -7,7 +7,7 @@ use cluster::proto::Size;
 use cluster::{Item, Resource, timeout_despite_stall};
 
 use super::stored_quota::TenantQuota;
-use super::{Node, PendingSession};
+use super::{Node, PendingSession, SMALL_WILL_BYTES};
 use crate::limits::decision::{Fault, NotStored};
 use crate::limits::refusal::{Limited, Rejected};
 use crate::limits::tenants::Tenant;
@@ -15,6 +15,13 @@ use crate::limits::tenants::Tenant;
 /// Time limit for `await_pace`, and the pause between its checks.
 const PACE_TIMEOUT: Duration = Duration::from_secs(10);
 const PACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A full cluster still gives a clean session this many subscriptions, with filters up to this
+/// length. Workers and devices must get in to empty their backlogs.
+const SMALL_SUBSCRIPTIONS_MAX: usize = 100;
+const SMALL_FILTER_BYTES: usize = 256;
+/// Routes may take this much of a resource even when it is exhausted, whatever else has filled it.
+const ROUTE_BYTES_KEPT: u64 = 1 << 20;
 
 impl Node {
     /// The resource that is short, so that new state is refused. This node's own overload counts,
@@ -56,28 +63,59 @@ impl Node {
         let quota = &self.entrance.sessions;
         let sessions_max = self.cluster_limits().sessions_max;
         quota.count(&self.cluster, sessions_max, tenant).await;
+        // Every CONNECT is logged. This covers its names and a small will; a large one has been charged.
+        let logged = Item::Session.cost(2 * SMALL_WILL_BYTES).disk_bytes;
+        self.cluster.room().charge(Size::new(logged, 0));
         let short = if is_persistent { self.refuses_state() } else { None };
         quota.ask(&self.cluster, sessions_max, tenant, short)
     }
 
-    /// Admits a new subscription of a connected client, which is adding `besides` others.
+    /// Admits a new subscription of a connected client, which has `existing` ones and is adding
+    /// `besides` others.
     pub(crate) fn admit_subscription(
         &self,
         tenant: Option<&Tenant>,
         is_persistent: bool,
+        client: &str,
         filter: &str,
+        existing: usize,
         besides: usize,
     ) -> Result<(), Limited> {
-        if is_persistent && let Some(short) = self.lacks_for_state() {
-            return Err(short);
+        let mut cost = Item::route_cost(filter, client);
+        let lacking = if is_persistent {
+            cost = cost + Item::subscription_cost(filter);
+            self.lacks_for_state()
+        } else if existing + besides < SMALL_SUBSCRIPTIONS_MAX && filter.len() <= SMALL_FILTER_BYTES {
+            self.lacks_for_small_route()
+        } else if self.cluster.is_alone() {
+            // A node without peers stores no routes.
+            self.overload.refuses_persistence().then_some(Limited::Overload)
+        } else {
+            self.lacks_for_state()
+        };
+        if let Some(lacking) = lacking {
+            return Err(lacking);
         }
         if tenant.is_some_and(|tenant| !tenant.admits_subscription(besides)) {
             return Err(Limited::SubscriptionsPerTenant);
         }
-        if is_persistent {
-            self.cluster.room().charge(Item::subscription_cost(filter));
-        }
+        self.cluster.room().charge(cost);
         Ok(())
+    }
+
+    /// The resource that is exhausted, and of which routes have more than they always keep.
+    fn lacks_for_small_route(&self) -> Option<Limited> {
+        let routes = || self.cluster.routes().size();
+        if self.cluster.room().verdict().is_exhausted && routes().disk_bytes > ROUTE_BYTES_KEPT {
+            return Some(Limited::Disk);
+        }
+        (self.overload.sheds() && routes().memory_bytes > ROUTE_BYTES_KEPT).then_some(Limited::Overload)
+    }
+
+    /// Charges a subscription that replaces another. It adds no state, but may be logged.
+    pub(crate) fn admit_replaced_subscription(&self, client: &str, filter: &str) {
+        let logged = Item::route_cost(filter, client).disk_bytes;
+        self.cluster.room().charge(Size::new(logged, 0));
     }
 
     /// Admits a new subscription of an absent session. `staff_of` is the tenant of the API's token.
@@ -96,7 +134,7 @@ impl Node {
             self.metrics.limited(Limited::SubscriptionsPerTenant);
             return Err(Limited::SubscriptionsPerTenant);
         }
-        room.charge(Item::subscription_cost(filter));
+        room.charge(Item::subscription_cost(filter) + Item::route_cost(filter, ""));
         Ok(())
     }
 

@@ -153,3 +153,22 @@ fn routes_are_announced_again_after_the_node_was_declared_down() {
 
     assert_eq!(table.0.len(), 2);
 }
+
+#[test]
+fn long_filters_are_announced_in_several_batches() {
+    const FILTER_BYTES: usize = 60_000;
+    let announcer = Announcer::new(NodeId(1));
+    announcer.announce_all();
+    for number in 0..40 {
+        let filter = format!("{number:x<FILTER_BYTES$}");
+        announcer.add_subscriber(&filter, false);
+        announcer.join_share(&filter, ShareMember::default(), LogIndex(0));
+    }
+    let mut changes = 0;
+    while let Some(batch) = announcer.next(&Patterns::default()) {
+        assert!(batch.changes.len() * FILTER_BYTES < BATCH_BYTES_MAX + FILTER_BYTES);
+        changes += batch.changes.len();
+        announcer.committed(batch, LogIndex(1));
+    }
+    assert_eq!(changes, 80);
+}
