@@ -866,10 +866,14 @@ pub struct BuryBlock {
 }
 /// Adds the body's records as dead letters that were never in the backlog, unless the partition
 /// refuses messages. The answer is `Appended`, with their count.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAside {
     #[prost(uint32, tag = "1")]
     pub count: u32,
+    /// Present for a QoS 2 message that a member has refused after its `Transfer`. It is never
+    /// refused here, and only the fields of the source are used. Since protocol 10.
+    #[prost(message, optional, tag = "2")]
+    pub transferred: ::core::option::Option<AppendRecord>,
 }
 /// Deletes dead letters. A body has their records, and is appended to the backlog. With a body,
 /// nothing changes if one of them is missing. The answer is `Appended`, with their count.
@@ -1716,6 +1720,9 @@ pub struct QueuedCopies {
     pub client: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub messages: ::prost::alloc::vec::Vec<MessageReference>,
+    /// The sequence number of each message. Without them, the whole queue is searched.
+    #[prost(uint64, repeated, tag = "3")]
+    pub sequences: ::prost::alloc::vec::Vec<u64>,
 }
 /// The answer to `CancelDeliveries`, with one result for each queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2327,6 +2334,9 @@ pub struct RestoreSession {
     /// Needs `is_dormant`.
     #[prost(message, optional, boxed, tag = "14")]
     pub will: ::core::option::Option<::prost::alloc::boxed::Box<Will>>,
+    /// The messages that the session has missed since its last queued one.
+    #[prost(uint64, tag = "15")]
+    pub missed_at_end: u64,
 }
 /// Starts the expiry and the wills of some dormant sessions. Repeat it until none is left.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2372,6 +2382,9 @@ pub struct RestoreMessage {
     /// Replaces the limits of the session's queue.
     #[prost(message, optional, tag = "12")]
     pub limits: ::core::option::Option<RestoreLimits>,
+    /// The messages that the session has missed just before this one.
+    #[prost(uint64, tag = "13")]
+    pub missed: u64,
 }
 /// The proposer's limits for a restored queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6115,6 +6128,9 @@ pub struct OutboxRecord {
     /// The publisher of a will, for access rules.
     #[prost(message, optional, boxed, tag = "4")]
     pub author: ::core::option::Option<::prost::alloc::boxed::Box<Author>>,
+    /// Set if that member has refused the message. It becomes a dead letter of the group instead.
+    #[prost(message, optional, tag = "8")]
+    pub refusal: ::core::option::Option<DeadLetter>,
     #[prost(oneof = "outbox_record::Body", tags = "1, 2, 5, 6, 7")]
     pub body: ::core::option::Option<outbox_record::Body>,
 }

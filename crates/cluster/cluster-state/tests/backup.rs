@@ -66,6 +66,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
             subscriptions: copy.subscriptions,
             next_sequence: copy.next_sequence,
             sent_before: copy.sent_before,
+            missed_at_end: copy.missed_at_end,
             queue_messages_max: 1000,
             queue_bytes_max: 1 << 20,
             drop_oldest: true,
@@ -85,6 +86,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
                 subscription_ids: copy.item.subscription_ids,
                 share_filter: copy.share_filter.unwrap_or_default(),
                 received: copy.item.received,
+                missed: copy.item.missed,
             }));
         }
     }
@@ -412,4 +414,96 @@ fn invalid_restore_commands_are_refused() {
     // A sequence number that is not assigned yet belongs to a future message.
     shard.apply(Command::RestoreMessage(saved("c", 10, "x")));
     assert!(shard.payloads("c").is_empty());
+}
+
+fn keeping_messages() -> Shard {
+    let mut shard = Shard::new();
+    shard.state.set_queue_room(cluster_proto::QueueRoom::default());
+    shard
+}
+
+/// The gap before each delivery of `c`, and the one at the end of its queue.
+fn gaps(shard: &Shard) -> (Vec<(u64, u64)>, u64) {
+    let queue = shard.queue("c");
+    let copy = shard.state.session_copy_after("", false, shard.now_ms).unwrap();
+    (
+        queue.iter().map(|item| (item.sequence, item.missed)).collect(),
+        copy.missed_at_end,
+    )
+}
+
+/// A backup of `c`, which has missed the messages 0, 1, 3, 4, 5 and 7 to 9.
+fn backup_with_gaps() -> (RestoreSession, [RestoreMessage; 2]) {
+    let session = RestoreSession {
+        missed_at_end: 3,
+        ..empty_session("c")
+    };
+    let behind_gap = |(sequence, missed)| RestoreMessage {
+        missed,
+        ..saved("c", sequence, "kept")
+    };
+    (session, [(2, 2), (6, 3)].map(behind_gap))
+}
+
+fn restore_twice(shard: &mut Shard, session: &RestoreSession, messages: &[RestoreMessage]) {
+    for _ in 0..2 {
+        shard.apply(Command::RestoreSession(session.clone()));
+        restore(
+            shard,
+            messages.iter().cloned().map(Command::RestoreMessage).collect(),
+        );
+        shard.restart();
+    }
+}
+
+#[test]
+fn gaps_survive_a_backup_and_a_repeated_restore() {
+    let (session, messages) = backup_with_gaps();
+    let mut before = keeping_messages();
+    restore_twice(&mut before, &session, &messages);
+    let mut after = keeping_messages();
+    restore(&mut after, backup(&before));
+    assert_eq!(gaps(&after), (vec![(2, 2), (6, 3)], 3));
+
+    let mut old = Shard::new();
+    restore_twice(&mut old, &session, &messages);
+    assert_eq!(gaps(&old), (vec![(2, 0), (6, 0)], 0));
+}
+
+#[test]
+fn a_message_that_has_expired_in_a_backup_passes_its_gap_on() {
+    let (session, mut messages) = backup_with_gaps();
+    let mut shard = keeping_messages();
+    messages[0].publication.as_mut().unwrap().expires_at_ms = 1;
+    shard.apply(Command::RestoreSession(session));
+    for message in messages {
+        shard.apply(Command::RestoreMessage(message));
+        shard.tick_after_s(10);
+    }
+    shard.append(Publication {
+        expires_at_ms: shard.now_ms + 1,
+        ..message("a", "brief", 1)
+    });
+    shard.tick_after_s(10);
+    assert_eq!(gaps(&shard), (vec![(6, 5)], 3));
+}
+
+#[test]
+fn a_message_that_a_restore_has_no_room_for_is_missed() {
+    let (mut session, messages) = backup_with_gaps();
+    session.queue_messages_max = 1;
+    let mut shard = keeping_messages();
+    restore_twice(&mut shard, &session, &messages);
+    assert_eq!(gaps(&shard), (vec![(2, 2)], 7));
+}
+
+#[test]
+fn a_restored_gap_is_no_larger_than_its_unused_numbers() {
+    let (mut session, mut messages) = backup_with_gaps();
+    session.missed_at_end = u64::MAX;
+    messages.reverse();
+    messages.iter_mut().for_each(|message| message.missed = u64::MAX);
+    let mut shard = keeping_messages();
+    restore_twice(&mut shard, &session, &messages);
+    assert_eq!(gaps(&shard), (vec![(2, 2), (6, 3)], 3));
 }

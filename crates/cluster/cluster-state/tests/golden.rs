@@ -303,6 +303,7 @@ fn restored() -> Shard {
         subscriptions: vec![subscription("a/#", 2), subscription("$share/g/a", 1)],
         next_sequence: 300,
         sent_before: 7,
+        missed_at_end: 0,
         queue_messages_max: 1000,
         queue_bytes_max: 1 << 20,
         drop_oldest: true,
@@ -320,6 +321,7 @@ fn restored() -> Shard {
             subscription_ids: vec![5, 6],
             share_filter: "$share/g/a".into(),
             received: sequence == 6,
+            missed: 0,
             limits: None,
         }));
     }

@@ -235,6 +235,7 @@ fn restore() -> impl Strategy<Value = Command> {
                 let (queue_messages_max, queue_bytes_max, drop_oldest) = limits;
                 Command::RestoreSession(RestoreSession {
                     is_dormant: next_sequence % 2 == 0,
+                    missed_at_end: next_sequence % 3,
                     will: (next_sequence % 4 == 0).then(Box::default),
                     streams: Vec::new(),
                     backup,
@@ -273,6 +274,7 @@ fn restore() -> impl Strategy<Value = Command> {
                         window: 1,
                     }),
                     tracking: i32::from(share_filter.is_empty() && !is_named && !received),
+                    missed: sequence % 4,
                     digest: if is_named {
                         digest(sequence as u8 / 3)
                     } else {
@@ -378,6 +380,7 @@ fn cancel_deliveries() -> impl Strategy<Value = Command> {
         let queue = cluster_proto::QueuedCopies {
             client,
             messages: messages.collect(),
+            sequences: (0..count % 8).collect(),
         };
         Command::CancelDeliveries(cluster_proto::CancelDeliveries {
             queues: vec![queue],

@@ -15,6 +15,7 @@ mod proposer;
 pub(crate) mod rpc;
 mod runtime;
 mod snapshot_metric;
+pub(crate) mod snapshot_packs;
 mod snapshot_receiver;
 mod snapshot_sender;
 mod types;

@@ -137,7 +137,7 @@ impl StateStore {
 
     /// Writes a checkpoint atomically. Of several changes of a key, the last one counts.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Result<(), StorageError> {
-        let changes = self.pack(BTreeMap::from_iter(changes), &|key| self.get_unpacked(key))?;
+        let changes = self.pack(BTreeMap::from_iter(changes))?;
         self.apply_unpacked(changes)
     }
 
@@ -184,24 +184,16 @@ impl StateStore {
 
     /// Moves short values into a new run, if the store has segments. Returns the changes of unpacked
     /// records, in order. Each changed key loses its value in the place that does not get the new one.
-    fn pack(
-        &self,
-        changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-        read: runs::Read<'_>,
-    ) -> Result<Vec<Change>, StorageError> {
+    fn pack(&self, changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>) -> Result<Vec<Change>, StorageError> {
         let mut unpacked: Vec<Change> = changes.into_iter().collect();
         let Some(directory) = self.long.as_ref().map(LongValues::directory) else {
             return Ok(unpacked);
         };
-        let take_short = |(key, value): &mut Change| {
-            (
-                key.clone(),
-                value.take_if(|value| value.len() <= key.len() + PACKED_BYTES_MAX),
-            )
-        };
+        let take_short =
+            |(key, value): &mut Change| (key.clone(), value.take_if(|value| is_short(key, value)));
         let packed: Vec<Change> = unpacked.iter_mut().map(take_short).collect();
         let room = directory.space()?.free_bytes / FREE_PART_TO_MERGE;
-        unpacked.extend(Runs::open(read)?.add(&packed, room)?);
+        unpacked.extend(Runs::open(&|key| self.get_unpacked(key))?.add(&packed, room)?);
         Ok(unpacked)
     }
 
@@ -269,7 +261,8 @@ impl StateStore {
         journal::remove(kv, self.tree)
     }
 
-    /// Replaces all records, for a snapshot from a peer.
+    /// Replaces all records, for a snapshot from a peer. No key may occur twice. Short records are
+    /// packed as they come, if they come in order.
     pub fn replace(
         &mut self,
         records: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
@@ -282,11 +275,32 @@ impl StateStore {
         if let Some(long) = &mut self.long {
             long.remove_all();
         }
-        let changes = records.into_iter().map(|(key, value)| (key, Some(value)));
-        let unpacked = self.pack(changes.collect(), &|_| Ok(None))?.into_iter();
-        let records = unpacked.filter_map(|(key, value)| Some((key, value?)));
-        self.write_records(writes, records.collect())
+        let mut records = records.into_iter();
+        let mut unpacked = Vec::new();
+        if self.long.is_some() {
+            let mut last_key = Vec::new();
+            let packed = records.by_ref().filter_map(|(key, value)| {
+                if key <= last_key || !is_short(&key, &value) {
+                    unpacked.push((key, value));
+                    return None;
+                }
+                last_key.clone_from(&key);
+                Some(Ok((key, Some(value))))
+            });
+            let run = Runs::open(&|_| Ok(None))?.replace_from(0, Box::new(packed), u64::MAX)?;
+            unpacked.extend(
+                run.into_iter()
+                    .flatten()
+                    .filter_map(|(key, value)| Some((key, value?))),
+            );
+        }
+        unpacked.extend(records);
+        self.write_records(writes, unpacked)
     }
+}
+
+fn is_short(key: &[u8], value: &[u8]) -> bool {
+    value.len() <= key.len() + PACKED_BYTES_MAX
 }
 
 fn read_record(kv: &dyn Kv, tree: u64, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {

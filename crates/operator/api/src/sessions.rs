@@ -56,6 +56,10 @@ pub struct SavedSession {
     pub next_sequence: u64,
     /// Messages with lower sequence numbers may have been sent.
     pub sent_before: u64,
+    /// Number of messages that the session has missed since its last queued one. Absent: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub missed_at_end: Option<u64>,
     /// Subscriptions, sorted by topic filter.
     pub subscriptions: Vec<SavedSubscription>,
     /// Details of the subscriptions that read a stream.
@@ -181,6 +185,10 @@ pub struct SavedMessage {
     /// The client has acknowledged the message with PUBREC: only PUBREL remains to be sent.
     #[serde(default)]
     pub received: bool,
+    /// Number of messages that the session has missed just before this one. Absent: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub missed: Option<u64>,
 }
 
 /// One part of a session backup.

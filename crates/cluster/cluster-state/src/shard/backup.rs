@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
-    Subscription, Tracking, Will, rejected::Reason,
+    Ending, Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
+    Subscription, Tracking, Will, rejected::Reason, shard_response::Response,
 };
 
 use super::answer::appended;
@@ -44,6 +44,8 @@ pub struct SessionCopy {
     pub next_sequence: u64,
     /// Messages below this number may have been sent.
     pub sent_before: u64,
+    /// The messages that the session has missed since its last queued one.
+    pub missed_at_end: u64,
     /// The positions of subscriptions that read a stream.
     pub streams: Vec<cluster_proto::StreamPosition>,
     /// The retained will. The copy of a session that is not persistent has nothing else.
@@ -87,6 +89,7 @@ impl ShardState {
                     .collect(),
                 streams: session.positions(),
                 next_sequence: session.queue.next_sequence(),
+                missed_at_end: session.queue.missed_before(session.queue.next_sequence()),
                 // A connected client may have been sent any of its messages.
                 sent_before: if session.connected {
                     session.queue.next_sequence()
@@ -150,7 +153,12 @@ impl ShardState {
                 return answer::rejected(Reason::SessionExists);
             }
             self.cut_grace_short(id);
-            self.end(context, id, EndReason::Expired, effects);
+            if self
+                .end_in_parts(context, id, EndReason::Expired, 0, effects)
+                .is_err()
+            {
+                return answer::of(Response::Ending(Ending::default()));
+            }
         }
         self.last_epoch += 1;
         let expires = !matches!(command.session_expiry_s, 0 | NEVER_S);
@@ -160,6 +168,10 @@ impl ShardState {
             context.now_ms
         };
         let expires_at_ms = expires.then(|| after(start_ms, command.expires_in_s));
+        let mut queue = Queue::restore(*next_sequence, *sent_before, Vec::new());
+        if self.keeps_messages() {
+            queue.restore_gap(0, command.missed_at_end);
+        }
         let session = StoredSession {
             owner: backup_owner(*backup, self.last_epoch),
             user: command.user.as_str().into(),
@@ -171,7 +183,7 @@ impl ShardState {
                 bytes_max: command.queue_bytes_max,
                 drop_oldest: command.drop_oldest,
             },
-            queue: Queue::restore(*next_sequence, *sent_before, Vec::new()),
+            queue,
             ..StoredSession::default()
         };
         let client: Arc<str> = client.as_str().into();
@@ -205,11 +217,11 @@ impl ShardState {
     pub(super) fn restore_backup_message(
         &mut self,
         context: &ApplyContext,
-        command: RestoreMessage,
+        mut command: RestoreMessage,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
         let tracking = command.tracking();
-        let publication = command.publication.filter(record::is_storable);
+        let publication = command.publication.take().filter(record::is_storable);
         if publication.is_some() != command.digest.is_empty() || !matches!(command.qos, 1 | 2) {
             return answer::malformed();
         }
@@ -227,6 +239,8 @@ impl ShardState {
         };
         let message = known.unwrap_or(context.message());
         let is_queued = self.has_delivery(id, command.sequence);
+        let keeps_gaps = self.keeps_messages();
+        let missed = if keeps_gaps { command.missed } else { 0 };
         match command.limits {
             Some(_) if is_queued => return appended(0, 0),
             Some(limits) => self.set_restore_limits(id, limits),
@@ -238,9 +252,16 @@ impl ShardState {
         // After its PUBREC, only the PUBREL is left to send, so the expiry of the message no longer
         // matters.
         let is_expired = is_past(expires_at_ms, context.now_ms) && !command.received;
-        if is_expired
+        // An expired message behind a gap is queued too. It passes the gap on when it is dropped.
+        if (is_expired && missed == 0)
             || !final_limits(session.limits, self.queue_room.as_ref()).has_room(&session.queue, 1, size)
         {
+            if keeps_gaps && !is_queued {
+                session
+                    .queue
+                    .restore_gap(command.sequence, missed.saturating_add((!is_expired).into()));
+                self.sessions.queue_changed(id);
+            }
             let outcome = if is_expired {
                 ReceiptKind::Expired
             } else {
@@ -255,26 +276,15 @@ impl ShardState {
             self.count_dropped(id, DropReason::QueueFull, dropped.into(), effects);
             return appended(0, dropped);
         }
-        let delivery = DeliveryOptions {
-            qos: command.qos as u8,
-            retain: command.retain,
-            share: Some(command.share_filter.as_str()).filter(|share| !share.is_empty()),
-            subscription_ids: &command.subscription_ids,
-        };
-        if !session
-            .queue
-            .insert_restored(command.sequence, message, size, &delivery)
-        {
+        if !insert_restored(&mut session.queue, &command, message, size, missed) {
             return appended(0, 0);
         }
-        if command.received {
-            session.queue.receive(command.sequence);
-        } else {
-            session.queue.set_tracking(command.sequence, tracking);
-        }
-        self.note_queued(id, expires_at_ms, size);
+        // An expired one schedules no search, which would drop it before its successor is restored.
+        self.note_queued(id, if is_expired { 0 } else { expires_at_ms }, size);
         self.refer_to(message, publication, effects);
-        self.report_if_away(context, id, command.sequence, effects);
+        if !is_expired {
+            self.report_if_away(context, id, command.sequence, effects);
+        }
         appended(1, 0)
     }
 
@@ -315,6 +325,34 @@ impl StoredSession {
         let will = self.will.as_ref()?.decode();
         will.publication.as_ref()?.retain.then_some(will)
     }
+}
+
+/// Adds a restored delivery behind its gap. Returns false if its number is too high or in use.
+fn insert_restored(
+    queue: &mut Queue,
+    command: &RestoreMessage,
+    message: MessageId,
+    size: u64,
+    missed: u64,
+) -> bool {
+    let delivery = DeliveryOptions {
+        qos: command.qos as u8,
+        retain: command.retain,
+        share: Some(command.share_filter.as_str()).filter(|share| !share.is_empty()),
+        subscription_ids: &command.subscription_ids,
+    };
+    if !queue.insert_restored(command.sequence, message, size, &delivery) {
+        return false;
+    }
+    if command.received {
+        queue.receive(command.sequence);
+    } else {
+        queue.set_tracking(command.sequence, command.tracking());
+    }
+    queue.restore_gap(command.sequence, missed);
+    // The next gap has fewer unused numbers now.
+    queue.restore_gap(command.sequence + 1, 0);
+    true
 }
 
 fn is_valid(command: &RestoreSession) -> bool {

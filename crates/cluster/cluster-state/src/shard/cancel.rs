@@ -4,18 +4,20 @@
 //! reads their ids, and then names the messages in `CancelDeliveries`. That decides, in the order
 //! of the log, whether a connection may have sent them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_proto::{
     CancelDeliveries, Cancellation, Cancellations, CommandPage, CommandQuery, MessageReference, QueuedCopies,
     ReceiptKind, ShardResponse, shard_response::Response,
 };
 
-use super::session::StoredSession;
+use super::deliveries::CHUNK;
+use super::queue::Queue;
 use super::{ApplyContext, Effect, MessageId, ShardState, answer};
 use crate::protocol;
 
-/// A page of a search ends after this much work. Each session and each delivery counts one.
+/// A page of a search ends after this much work. Each session, each chunk of a queue and each
+/// tracked delivery counts one.
 const PAGE_WORK: u64 = 20_000;
 /// The bytes of a body whose reading counts one.
 const BYTES_PER_WORK: u64 = 1024;
@@ -27,32 +29,50 @@ impl From<MessageReference> for MessageId {
 }
 
 impl ShardState {
-    /// A page of the queues that a query selects, each with all its tracked messages.
+    /// A page of the queues that a query selects, with their tracked messages. If it ends within a
+    /// queue, `next` is the client id, U+0000 and a sequence number. No client id has U+0000.
     pub fn tracked_page(&self, query: &CommandQuery) -> CommandPage {
+        let (after, within) = query.after.split_once('\0').unwrap_or((query.after.as_str(), ""));
+        let first = match within.parse::<u64>() {
+            Ok(from) => Some((after, from)),
+            Err(_) => (!query.client.is_empty()).then_some((query.client.as_str(), 0)),
+        };
+        let first =
+            first.and_then(|(client, from)| Some((self.sessions.entry(self.sessions.find(client)?)?, from)));
+        let later = self
+            .sessions
+            .after(after.max(&query.prefix))
+            .take_while(|(client, ..)| query.client.is_empty() && client.starts_with(&query.prefix))
+            .map(|(client, _, session)| ((client, session), 0));
         let mut page = CommandPage::default();
-        if !query.client.is_empty() {
-            let id = self.sessions.find(&query.client);
-            let session = id.and_then(|id| self.sessions.get(id));
-            page.queues
-                .extend(session.and_then(|session| tracked_of(&query.client, session)));
-            return page;
-        }
         let mut seen = BTreeSet::new();
         let mut work = 0;
-        let sessions = self.sessions.after((&query.after).max(&query.prefix));
-        for (client, _, session) in sessions.take_while(|(client, ..)| client.starts_with(&query.prefix)) {
-            work += 1;
-            if let Some(tracked) = tracked_of(client, session) {
-                work += session.queue.len();
-                for message in tracked.messages.iter().copied().map(MessageId::from) {
-                    if seen.insert(message) {
-                        work += self.messages.get(message).map_or(0, |stored| stored.size) / BYTES_PER_WORK;
-                    }
+        for ((client, session), from) in first.into_iter().chain(later) {
+            let mut copies = QueuedCopies::default();
+            for (sequence, delivery) in session.queue.tracked_in(from..u64::MAX) {
+                // Older nodes cannot continue within a queue.
+                if work >= PAGE_WORK && self.keeps_messages() {
+                    page.next = Some(format!("{client}\0{sequence}"));
+                    break;
                 }
-                page.queues.push(tracked);
+                let message = delivery.message();
+                work += 1;
+                if seen.insert(message) {
+                    work += self.messages.get(message).map_or(0, |stored| stored.size) / BYTES_PER_WORK;
+                }
+                copies.messages.push(message.encode());
+                copies.sequences.push(sequence);
+            }
+            work += 1;
+            if !copies.messages.is_empty() {
+                work += session.queue.len() / CHUNK;
+                copies.client = client.to_string();
+                page.queues.push(copies);
             }
             if work >= PAGE_WORK {
-                page.next = Some(client.to_string());
+                if query.client.is_empty() {
+                    page.next.get_or_insert_with(|| client.to_string());
+                }
                 break;
             }
         }
@@ -88,13 +108,17 @@ impl ShardState {
         let Some((id, session)) = id.and_then(|id| Some((id, self.sessions.get(id)?))) else {
             return Cancellation::NotQueued;
         };
-        let mut found = Vec::new();
-        for (sequence, delivery) in session.queue.from(0) {
-            if copies.messages.contains(&delivery.message().encode()) {
-                found.push((sequence, delivery.message()));
-            }
-        }
-        let Some((first, _)) = found.first() else {
+        let found = if self.keeps_messages() && !copies.sequences.is_empty() {
+            named_copies(&session.queue, copies)
+        } else {
+            let all = session
+                .queue
+                .from(0)
+                .map(|(sequence, delivery)| (sequence, delivery.message()));
+            all.filter(|(_, message)| copies.messages.contains(&message.encode()))
+                .collect()
+        };
+        let Some((first, _)) = found.first_key_value() else {
             return Cancellation::NotQueued;
         };
         // A connection reads its queue without a log entry, so it may have sent anything.
@@ -109,13 +133,14 @@ impl ShardState {
     }
 }
 
-fn tracked_of(client: &str, session: &StoredSession) -> Option<QueuedCopies> {
-    if !session.queue.has_tracked() {
-        return None;
+/// The named deliveries that are still queued. Each comes with the untracked copies just before it,
+/// which a client gets for its other subscription identifiers.
+fn named_copies(queue: &Queue, copies: &QueuedCopies) -> BTreeMap<u64, MessageId> {
+    let mut found = BTreeMap::new();
+    for (last, message) in copies.sequences.iter().zip(&copies.messages) {
+        let earlier = queue.before(last.saturating_add(1));
+        let earlier = earlier.map(|(sequence, delivery)| (sequence, delivery.message()));
+        found.extend(earlier.take_while(|(_, queued)| queued.encode() == *message));
     }
-    let tracked = session.queue.tracked_in(0..u64::MAX);
-    Some(QueuedCopies {
-        client: client.to_owned(),
-        messages: tracked.map(|(_, delivery)| delivery.message().encode()).collect(),
-    })
+    found
 }

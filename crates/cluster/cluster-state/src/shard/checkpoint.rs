@@ -146,6 +146,20 @@ impl ShardState {
         }
         sorted.build()
     }
+
+    /// Restores the state from the records that `scan` passes to its argument. Those of messages
+    /// are decoded at once, so a long queue is never in memory twice.
+    ///
+    /// # Errors
+    /// The error of `scan`, or the one that `invalid` makes of an error of [`Self::restore`].
+    pub fn restore_scanned<E>(
+        scan: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), E>) -> Result<(), E>,
+        invalid: impl Fn(RestoreError) -> E,
+    ) -> Result<Self, E> {
+        let mut sorted = RecordsByKind::default();
+        scan(&mut |key, value| sorted.add(key, value).map_err(&invalid))?;
+        sorted.build().map_err(invalid)
+    }
 }
 
 type Records<M> = Vec<(Vec<u8>, M)>;
@@ -326,10 +340,7 @@ impl ShardState {
             std::mem::take(&mut record.subscription_ids),
         );
         session.queue.restore_shortage(&record);
-        session.sweep = Sweep {
-            due_ms: record.sweep_at_ms,
-            last_ms: record.swept_at_ms,
-        };
+        session.sweep = Sweep::restore(&record);
         self.deadlines.set(session.sweep.due_ms, Due::Sweep, client);
         session.waiting = record.waiting.map(Box::new);
         self.deadlines.set(session.waiting_due_ms(), Due::Waiting, client);

@@ -3,6 +3,7 @@
 //! memory.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use cluster_proto::{QueueChunk, Tracking};
 
@@ -20,9 +21,13 @@ const QOS: u32 = 0b0000_0011;
 const RETAIN: u32 = 0b0000_0100;
 /// The client has sent PUBREC.
 const RECEIVED: u32 = 0b0000_1000;
-const FROM_SHARE: u32 = 0b0001_0000;
+pub(crate) const FROM_SHARE: u32 = 0b0001_0000;
 /// Which receipts report the fate of the delivery.
-const TRACKING: u32 = 0b0110_0000;
+pub(crate) const TRACKING: u32 = 0b0110_0000;
+/// The part of `TRACKING` that asks for a `waiting` receipt of its own.
+pub(crate) const OWN_WAITING: u32 = (Tracking::OutcomeAndWaiting as u32) << TRACKING.trailing_zeros();
+/// Every delivery has one of these flags, since QoS 0 is never queued.
+pub(crate) const ANY: u32 = QOS;
 
 /// Whether a delivery can store this id: 56 bits for the index, and 24 for the position of the
 /// command in its log entry.
@@ -107,7 +112,7 @@ impl QueuedDelivery {
         Tracking::try_from(value as i32).unwrap_or(Tracking::Outcome)
     }
 
-    pub(crate) fn set_tracking(&mut self, tracking: Tracking) {
+    fn set_tracking(&mut self, tracking: Tracking) {
         self.command_and_flags &= !TRACKING;
         self.command_and_flags |= (tracking as u32) << TRACKING.trailing_zeros();
     }
@@ -139,6 +144,9 @@ struct Chunk {
     number: u64,
     /// Ordered by offset.
     deliveries: VecDeque<QueuedDelivery>,
+    /// The union of their flags, which lets a search skip the chunk. It may also have flags of
+    /// removed deliveries.
+    flags: u32,
 }
 
 impl Chunk {
@@ -147,7 +155,7 @@ impl Chunk {
     }
 
     /// Deliveries from this offset on, with their sequence numbers.
-    fn from(&self, offset: u64) -> impl Iterator<Item = (u64, QueuedDelivery)> {
+    fn from(&self, offset: u64) -> impl DoubleEndedIterator<Item = (u64, QueuedDelivery)> {
         let (Ok(place) | Err(place)) = self.find(offset);
         let first = self.number * CHUNK;
         let rest = self.deliveries.range(place..);
@@ -177,6 +185,36 @@ impl Deliveries {
             let is_first = chunk.number == number;
             chunk.from(if is_first { sequence % CHUNK } else { 0 })
         })
+    }
+
+    /// The deliveries in a range that have any of these flags. Chunks without them are not read.
+    pub(crate) fn with_flags(
+        &self,
+        flags: u32,
+        sequences: Range<u64>,
+    ) -> impl DoubleEndedIterator<Item = (u64, QueuedDelivery)> {
+        let Range { start, end } = sequences;
+        let (Ok(first) | Err(first)) = self.find(start / CHUNK);
+        let (Ok(after) | Err(after)) = self.find(end.div_ceil(CHUNK));
+        self.chunks
+            .range(first..after.max(first))
+            .filter(move |chunk| chunk.flags & flags != 0)
+            .flat_map(move |chunk| chunk.from(start.saturating_sub(chunk.number * CHUNK)))
+            .filter(move |(sequence, delivery)| *sequence < end && delivery.command_and_flags & flags != 0)
+    }
+
+    /// Changes the tracking of a delivery. Returns the previous one.
+    pub(crate) fn set_tracking(&mut self, sequence: u64, tracking: Tracking) -> Option<Tracking> {
+        let place = self.find(sequence / CHUNK).ok()?;
+        let chunk = &mut self.chunks[place];
+        let place = chunk.find(sequence % CHUNK).ok()?;
+        let previous = chunk.deliveries[place].tracking();
+        chunk.deliveries[place].set_tracking(tracking);
+        chunk.flags = chunk
+            .deliveries
+            .iter()
+            .fold(0, |flags, delivery| flags | delivery.command_and_flags);
+        Some(previous)
     }
 
     /// The sequence number of the delivery at a position in the queue, starting at 0.
@@ -222,7 +260,14 @@ impl Deliveries {
                 self.chunks.reserve_exact(1);
             }
             let deliveries = VecDeque::new();
-            self.chunks.insert(place, Chunk { number, deliveries });
+            self.chunks.insert(
+                place,
+                Chunk {
+                    number,
+                    deliveries,
+                    flags: 0,
+                },
+            );
             place
         });
         let chunk = &mut self.chunks[place];
@@ -231,6 +276,7 @@ impl Deliveries {
         };
         delivery.index_and_offset = delivery.index_and_offset / CHUNK * CHUNK + offset;
         chunk.deliveries.insert(place, delivery);
+        chunk.flags |= delivery.command_and_flags;
         self.len += 1;
         true
     }
@@ -317,6 +363,25 @@ mod tests {
     }
 
     #[test]
+    fn a_search_reads_only_the_chunks_that_have_the_flag() {
+        let mut deliveries = Deliveries::default();
+        for sequence in 0..10 * CHUNK {
+            deliveries.insert(sequence, delivery(sequence));
+            deliveries.set_tracking(sequence, Tracking::OutcomeAndWaiting);
+            if sequence != 1000 {
+                deliveries.set_tracking(sequence, Tracking::Outcome);
+            }
+        }
+        // This bypasses the chunk's flags, so only a search that reads the chunk finds it.
+        deliveries
+            .get_mut(7)
+            .unwrap()
+            .set_tracking(Tracking::OutcomeAndWaiting);
+        let found = deliveries.with_flags(OWN_WAITING, 0..u64::MAX);
+        assert_eq!(found.map(|(sequence, _)| sequence).collect::<Vec<_>>(), [1000]);
+    }
+
+    #[test]
     fn ids_that_do_not_fit_are_detected() {
         let can = |index, command| can_store(MessageId { index, command });
         assert!(can((1 << 56) - 1, (1 << 24) - 1));
@@ -342,6 +407,9 @@ mod tests {
                 let found = deliveries.from(first).map(|(sequence, delivery)| (sequence, delivery.message().index));
                 let expected = model.range(first..).map(|(sequence, index)| (*sequence, *index));
                 prop_assert!(found.eq(expected));
+                let range = first..first + 70 * run;
+                let found = deliveries.with_flags(ANY, range.clone()).rev().map(|(sequence, _)| sequence);
+                prop_assert!(found.eq(model.range(range).rev().map(|(sequence, _)| *sequence)));
                 prop_assert_eq!((deliveries.len(), deliveries.first()), (model.len(), model.keys().next().copied()));
                 prop_assert_eq!(deliveries.get_mut(first).is_some(), model.contains_key(&first));
                 let place = model.range(..first).count();

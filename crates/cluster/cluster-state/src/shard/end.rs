@@ -13,14 +13,37 @@ use super::deadlines::Due;
 use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, DropReason, Effect, EndReason, ShardState};
 
+/// The most deliveries that one command releases or checks for expiry. That takes 5 to 10 ms.
+pub(super) const STEP_MAX: usize = 5_000;
+
 /// The session has ended, but only a part of it was released. The next command releases more.
 #[derive(Debug)]
 pub(super) struct Unfinished;
 
 impl ShardState {
+    /// `STEP_MAX`, or no limit under the rules before `protocol::KEPT_MESSAGES`.
+    pub(super) fn step_max(&self) -> usize {
+        if self.keeps_messages() {
+            STEP_MAX
+        } else {
+            usize::MAX
+        }
+    }
+
+    /// Ends a session. Ticks release the rest of a large one.
+    pub(super) fn end(
+        &mut self,
+        context: &ApplyContext,
+        id: SessionId,
+        reason: EndReason,
+        effects: &mut Vec<Effect>,
+    ) {
+        let _ = self.end_in_parts(context, id, reason, 0, effects);
+    }
+
     /// Ends a session. If it has more than `release_max` subscriptions and deliveries, releases
     /// only that many, and marks the session as expired, so that no client can resume the rest. 0:
-    /// no limit.
+    /// as many as one command may release.
     pub(super) fn end_in_parts(
         &mut self,
         context: &ApplyContext,
@@ -29,12 +52,15 @@ impl ShardState {
         release_max: u32,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Unfinished> {
-        let release_max = release_max as usize;
+        let release_max = match release_max {
+            0 => self.step_max(),
+            _ => self.step_max().min(release_max as usize),
+        };
         let held = self.sessions.get(id).map_or(0, |session| {
             session.subscriptions.len() + session.queue.len() as usize
         });
-        if release_max == 0 || held <= release_max {
-            self.end(context, id, reason, effects);
+        if held <= release_max {
+            self.end_at_once(context, id, reason, effects);
             return Ok(());
         }
         self.expire_now(context, id, effects);
@@ -45,7 +71,7 @@ impl ShardState {
 
     /// Ends a session, releases all it holds, and publishes its will unless that has a grace.
     /// [MQTT-3.1.2-8]
-    pub(super) fn end(
+    fn end_at_once(
         &mut self,
         context: &ApplyContext,
         id: SessionId,

@@ -163,6 +163,10 @@ impl Messages {
         ids.take_while(move |id| id.index <= index)
     }
 
+    pub(crate) fn after(&self, id: MessageId) -> impl Iterator<Item = MessageId> {
+        self.stored.after(id).map(|(id, _)| id)
+    }
+
     /// The size of the messages after a log index.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let last = MessageId {

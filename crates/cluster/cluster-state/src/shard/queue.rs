@@ -13,7 +13,7 @@ use cluster_proto::{Amount, QueueChunk, QueueRecord, SubscriptionIds, Tracking};
 use prost::Message;
 
 use super::MessageId;
-use super::deliveries::{CHUNK, Deliveries, QueuedDelivery};
+use super::deliveries::{ANY, CHUNK, Deliveries, FROM_SHARE, OWN_WAITING, QueuedDelivery, TRACKING};
 use super::gaps::Gaps;
 use super::record;
 use crate::encoding::Changes;
@@ -112,6 +112,17 @@ impl Queue {
         if missed > 0 {
             self.shortage.get_or_insert_default().gaps.add(sequence, missed);
             self.changed(sequence);
+        }
+    }
+
+    /// Adds missed messages from a backup to the first gap from a sequence number on. A gap never
+    /// exceeds its unused numbers, even if a restore is repeated.
+    pub(crate) fn restore_gap(&mut self, sequence: u64, missed: u64) {
+        let next = self.sequence_from(sequence);
+        let missed = self.take_gap(next).saturating_add(missed);
+        if missed > 0 {
+            let first_unused = self.before(next).next().map_or(0, |(previous, _)| previous + 1);
+            self.add_gap(next, missed.min(next - first_unused));
         }
     }
 
@@ -260,8 +271,7 @@ impl Queue {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Vec<(u64, MessageId, Arc<str>)> {
         let mut found: Vec<(u64, MessageId, Arc<str>)> = Vec::new();
-        let deliveries = self.from(sequences.start);
-        for (sequence, delivery) in deliveries.take_while(|(sequence, _)| *sequence < sequences.end) {
+        for (sequence, delivery) in self.deliveries.with_flags(FROM_SHARE, sequences) {
             let is_started = delivery.qos() == 2 && (sequence < self.sent_before || delivery.received());
             let Some(share) = self
                 .share_of(delivery)
@@ -278,12 +288,11 @@ impl Queue {
 
     /// Changes the receipts that a delivery causes.
     pub(crate) fn set_tracking(&mut self, sequence: u64, tracking: Tracking) {
-        let Some(delivery) = self.deliveries.get_mut(sequence) else {
+        let Some(previous) = self.deliveries.set_tracking(sequence, tracking) else {
             return;
         };
-        self.tracked -= usize::from(delivery.is_tracked());
-        delivery.set_tracking(tracking);
-        self.tracked += usize::from(delivery.is_tracked());
+        self.tracked -= usize::from(previous != Tracking::None);
+        self.tracked += usize::from(tracking != Tracking::None);
         self.changed(sequence);
     }
 
@@ -291,12 +300,23 @@ impl Queue {
         self.tracked > 0
     }
 
-    /// The deliveries with receipts in a range. A queue without any is not searched.
-    pub(crate) fn tracked_in(&self, sequences: Range<u64>) -> impl Iterator<Item = (u64, QueuedDelivery)> {
-        self.from(sequences.start)
-            .take_while(move |(sequence, _)| *sequence < sequences.end)
-            .filter(|(_, delivery)| delivery.is_tracked())
-            .take(self.tracked)
+    /// The deliveries with receipts in a range.
+    pub(crate) fn tracked_in(
+        &self,
+        sequences: Range<u64>,
+    ) -> impl DoubleEndedIterator<Item = (u64, QueuedDelivery)> {
+        let sequences = if self.has_tracked() { sequences } else { 0..0 };
+        self.deliveries.with_flags(TRACKING, sequences)
+    }
+
+    /// The deliveries in a range that still need a `waiting` receipt of their own.
+    pub(crate) fn unreported_in(&self, sequences: Range<u64>) -> impl Iterator<Item = (u64, QueuedDelivery)> {
+        self.deliveries.with_flags(OWN_WAITING, sequences)
+    }
+
+    /// The deliveries below a sequence number, the newest first.
+    pub(crate) fn before(&self, sequence: u64) -> impl Iterator<Item = (u64, QueuedDelivery)> {
+        self.deliveries.with_flags(ANY, 0..sequence).rev()
     }
 
     /// Removes a delivery whose message has this size. A gap before it passes to the next one.
@@ -386,18 +406,25 @@ impl Queue {
         self.id_sets.clone()
     }
 
-    /// The chunks that changed since the last checkpoint.
-    pub(crate) fn take_dirty(&mut self, client: &str, changes: &mut Changes) {
+    /// Adds changed chunks until `changes` has `max` records. Returns true if none is left.
+    pub(crate) fn take_dirty(&mut self, client: &str, max: usize, changes: &mut Changes) -> bool {
         let mut chunks = std::mem::take(&mut self.changed_chunks);
         let mut from = self.checkpointed;
         while let Some((sequence, _)) = self.from(from).next() {
             chunks.insert(sequence / CHUNK);
             from = (sequence / CHUNK + 1) * CHUNK;
         }
-        for chunk in chunks {
+        self.checkpointed = self.next_sequence;
+        while changes.len() < max
+            && let Some(chunk) = chunks.pop_first()
+        {
             changes.insert(record::chunk_key(client, chunk), self.encode(chunk));
         }
-        self.checkpointed = self.next_sequence;
+        // An emptied set keeps its memory, so only one with chunks is put back.
+        if !chunks.is_empty() {
+            self.changed_chunks = chunks;
+        }
+        self.changed_chunks.is_empty()
     }
 
     /// Adds all chunks. With `gone`, adds deletions of all chunks that a checkpoint may have.

@@ -89,6 +89,30 @@ impl QueueLimits {
 pub(crate) struct Sweep {
     pub(crate) due_ms: Option<u64>,
     pub(crate) last_ms: u64,
+    /// The sequence number at which an unfinished search continues. If it is not 0, `last_ms` is.
+    pub(crate) from: u64,
+}
+
+/// Added to `Sweep::from` in `QueueRecord::swept_at_ms`. No clock reaches it.
+const UNFINISHED_SWEEP: u64 = 1 << 62;
+
+impl Sweep {
+    pub(crate) fn restore(record: &QueueRecord) -> Self {
+        let from = record.swept_at_ms.saturating_sub(UNFINISHED_SWEEP);
+        Self {
+            due_ms: record.sweep_at_ms,
+            last_ms: if from == 0 { record.swept_at_ms } else { 0 },
+            from,
+        }
+    }
+
+    fn encode(self) -> u64 {
+        if self.from == 0 {
+            self.last_ms
+        } else {
+            UNFINISHED_SWEEP + self.from
+        }
+    }
 }
 
 #[derive(Default, Debug)]
@@ -243,7 +267,7 @@ impl StoredSession {
             next_sequence: self.queue.next_sequence(),
             sent_before: self.queue.sent_before(),
             sweep_at_ms: self.sweep.due_ms,
-            swept_at_ms: self.sweep.last_ms,
+            swept_at_ms: self.sweep.encode(),
             inbound: self.inbound.iter().map(inbound).collect(),
             subscription_ids: self.queue.encode_sets(),
             retained: self.cursors(),
@@ -256,7 +280,9 @@ impl StoredSession {
         .encode_to_vec()
     }
 
-    fn take_dirty(&mut self, client: &str, changes: &mut Changes) {
+    /// Adds the changed records. Returns false if `max` has left chunks of the queue for later.
+    fn take_dirty(&mut self, client: &str, max: usize, changes: &mut Changes) -> bool {
+        let is_complete = self.queue.take_dirty(client, max, changes);
         let dirty = std::mem::take(&mut self.dirty);
         if dirty.session {
             changes.insert(
@@ -272,7 +298,7 @@ impl StoredSession {
             let options = self.subscriptions.get(filter);
             changes.insert(subscription_key(client, filter), options.map(encode_options));
         }
-        self.queue.take_dirty(client, changes);
+        is_complete
     }
 
     /// Adds all records. With `gone`, adds deletions of all records that a checkpoint may have.
@@ -550,8 +576,9 @@ impl Sessions {
             // The slot may have been reused for another session, which is then in the list again.
             if let Some((client, session)) = self.get_mut(id)
                 && session.dirty.listed
+                && !session.take_dirty(&Arc::clone(client), max, changes)
             {
-                session.take_dirty(&Arc::clone(client), changes);
+                self.queue_changed(id);
             }
         }
         self.dirty.is_empty()

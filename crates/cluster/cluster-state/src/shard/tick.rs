@@ -7,8 +7,8 @@
 use cluster_proto::{ReceiptKind, ShardResponse, Tick};
 
 use super::deadlines::Due;
-use super::end::Unfinished;
-use super::session::{SessionId, StoredSession};
+use super::end::{STEP_MAX, Unfinished};
+use super::session::{SessionId, StoredSession, Sweep};
 use super::{ApplyContext, DropReason, Effect, EndReason, ShardState, answer};
 
 /// Shortest interval between two searches for expired messages in a queue.
@@ -16,12 +16,20 @@ const SWEEP_INTERVAL_MS: u64 = 1000;
 /// Addition to the interval for each queued message, so that long queues do not cost more per
 /// second than short ones.
 const SWEEP_INTERVAL_PER_MESSAGE_MS: u64 = 10;
+/// Longest interval, so that expired messages do not hold the room of a long queue for hours.
+const SWEEP_INTERVAL_MAX_MS: u64 = 600_000;
+/// Pause between the steps of a search in a long queue. It is just below the leader's beat.
+const SWEEP_PAUSE_MS: u64 = 200;
 /// Number of messages whose check costs as much as ending an empty session.
 const MESSAGES_PER_SESSION: u64 = 64;
 
 /// Time of the next search for expired messages, if one expires at `expires_at_ms`.
 pub(super) fn sweep_after(session: &StoredSession, expires_at_ms: u64) -> u64 {
-    let interval_ms = SWEEP_INTERVAL_MS + SWEEP_INTERVAL_PER_MESSAGE_MS * session.queue.len();
+    let mut interval_ms = SWEEP_INTERVAL_MS + SWEEP_INTERVAL_PER_MESSAGE_MS * session.queue.len();
+    // Only the rules of `protocol::KEPT_MESSAGES` set this time.
+    if session.left_at_ms != 0 {
+        interval_ms = interval_ms.min(SWEEP_INTERVAL_MAX_MS);
+    }
     expires_at_ms.max(session.sweep.last_ms.saturating_add(interval_ms))
 }
 
@@ -29,7 +37,7 @@ fn work_of(due: Due, session: Option<&StoredSession>) -> usize {
     match (due, session) {
         (Due::Expiry, Some(session)) => 1 + session.subscriptions.len() + session.queue.len() as usize,
         (Due::Sweep | Due::Waiting, Some(session)) => {
-            1 + (session.queue.len() / MESSAGES_PER_SESSION) as usize
+            1 + (session.queue.len().min(STEP_MAX as u64) / MESSAGES_PER_SESSION) as usize
         }
         _ => 1,
     }
@@ -64,7 +72,10 @@ impl ShardState {
                 return now_ms;
             }
             until = *at_ms;
-            work += work_of(*due, session);
+            // A very large session ends its `Tick` after one part, and is due again at that timestamp.
+            // A later timestamp puts it behind the other deadlines, which would otherwise wait for it.
+            let more = work_of(*due, session);
+            work += if more > STEP_MAX { 1 } else { more };
         }
         now_ms
     }
@@ -127,13 +138,20 @@ impl ShardState {
 
     /// Drops expired messages of a disconnected session. Messages that may have been sent are kept,
     /// because the client may expect them again. [MQTT-4.4.0-1]
+    ///
+    /// A long queue is searched in steps. None of them knows the next expiry in the whole queue, so
+    /// another search always follows.
     fn sweep(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
         let Some(session) = self.sessions.get(id) else {
             return;
         };
         let mut expired = Vec::new();
         let mut next_ms = None;
-        for (sequence, delivery) in session.queue.from(session.queue.sent_before()) {
+        let is_continued = session.sweep.from != 0;
+        let mut rest = session
+            .queue
+            .from(session.sweep.from.max(session.queue.sent_before()));
+        for (sequence, delivery) in rest.by_ref().take(self.step_max()) {
             let Some(stored) = self.messages.get(delivery.message()) else {
                 continue;
             };
@@ -144,6 +162,8 @@ impl ShardState {
                     Some(next_ms.map_or(stored.expires_at_ms, |next: u64| next.min(stored.expires_at_ms)));
             }
         }
+        let from = rest.next().map_or(0, |(sequence, _)| sequence);
+        drop(rest);
         for (sequence, message) in &expired {
             self.finish(context, id, *sequence, *message, ReceiptKind::Expired, effects);
         }
@@ -151,8 +171,19 @@ impl ShardState {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };
-        session.sweep.last_ms = context.now_ms;
-        session.sweep.due_ms = next_ms.map(|expires_at_ms| sweep_after(session, expires_at_ms));
+        let last_ms = if from == 0 { context.now_ms } else { 0 };
+        session.sweep = Sweep {
+            due_ms: None,
+            last_ms,
+            from,
+        };
+        session.sweep.due_ms = if from != 0 {
+            Some(context.now_ms.saturating_add(SWEEP_PAUSE_MS))
+        } else if is_continued {
+            Some(sweep_after(session, 0).min(last_ms.saturating_add(SWEEP_INTERVAL_MAX_MS)))
+        } else {
+            next_ms.map(|expires_at_ms| sweep_after(session, expires_at_ms))
+        };
         self.deadlines.set(session.sweep.due_ms, Due::Sweep, client);
         self.sessions.queue_changed(id);
     }

@@ -320,6 +320,11 @@ impl ShardState {
         self.messages.up_to(index)
     }
 
+    /// Messages after this one that are still referred to, in order.
+    pub fn live_messages_after(&self, message: MessageId) -> impl Iterator<Item = MessageId> {
+        self.messages.after(message)
+    }
+
     /// The size of all messages that are still referred to.
     pub fn live_bytes(&self) -> u64 {
         self.messages.bytes()

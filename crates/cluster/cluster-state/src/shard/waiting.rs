@@ -15,6 +15,7 @@ use std::cmp::Reverse;
 use cluster_proto::{ReceiptKind, Tracking};
 
 use super::deadlines::Due;
+use super::end::STEP_MAX;
 use super::session::SessionId;
 use super::{ApplyContext, Effect, ShardState};
 
@@ -96,9 +97,19 @@ impl ShardState {
         from: u64,
         effects: &mut Vec<Effect>,
     ) {
-        if self.sessions.get(id).is_some_and(|session| !session.connected) {
-            self.report_pending(context, id, from, effects);
+        let Some(session) = self.sessions.get(id).filter(|session| !session.connected) else {
+            return;
+        };
+        let is_large = session.is_long() || session.queue.len() > STEP_MAX as u64;
+        // The rest of an ended session may still wait to be released.
+        if self.keeps_messages() && !session.is_alive(context.now_ms) {
+            return;
         }
+        if self.keeps_messages() && is_large && from == 0 {
+            // A queue without room gets no new message, which would schedule the search.
+            self.schedule_sweep(id, context.now_ms);
+        }
+        self.report_pending(context, id, from, effects);
     }
 
     /// Reports the tracked deliveries from a sequence number on. Also schedules their expiry, so
@@ -113,7 +124,11 @@ impl ShardState {
         let Some(session) = self.sessions.get(id) else {
             return;
         };
-        let mut tracked: Vec<_> = session.queue.tracked_in(from..u64::MAX).collect();
+        // In a long queue, the newest deliveries stand for the older ones.
+        let older = session.queue.tracked_in(from..u64::MAX).nth_back(self.step_max());
+        let newest = older.map_or(from, |(sequence, _)| sequence + 1);
+        let mut tracked: Vec<_> = session.queue.unreported_in(from..newest).collect();
+        tracked.extend(session.queue.tracked_in(newest..u64::MAX));
         if session.waiting.is_some() {
             // One receipt stands for all of them, so it names the one that expires last.
             tracked.sort_by_key(|(_, delivery)| {

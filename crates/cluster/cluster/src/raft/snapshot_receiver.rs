@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::error::ReplicaError;
 use super::machine::{Machine, OwnBodies, received_snapshot};
+use super::snapshot_packs::{Packer, unpack};
 use super::types::Snapshot;
 use crate::local::kept_free;
 
@@ -40,7 +41,7 @@ struct SnapshotId {
 
 struct Unfinished {
     source: SnapshotId,
-    records: Vec<proto::Record>,
+    records: Packer,
     /// The writer of the message bodies. The meta group, which stores no messages, has none.
     bodies: Option<SegmentWriter>,
     last_body: Option<SegmentKey>,
@@ -71,7 +72,7 @@ impl Receiver {
         };
         if unfinished.source != source {
             unfinished.source = source;
-            unfinished.records.clear();
+            unfinished.records = Packer::default();
         }
         unfinished.last_chunk = now;
         if let Err(error) = unfinished.require_room(&chunk.bodies) {
@@ -87,9 +88,14 @@ impl Receiver {
         }
         let bodies = unfinished.bodies.map(SegmentWriter::finish).transpose()?;
         let none = bodies.as_ref().map(OwnBodies::none);
+        let mut records = unfinished.records.finish();
+        // The meta group, which has no bodies, takes no packs.
+        if bodies.is_none() {
+            records = records.into_iter().flat_map(unpack).collect();
+        }
         let records = proto::Snapshot {
             applied: Some(applied.clone()),
-            records: unfinished.records,
+            records,
         };
         let snapshot = received_snapshot(machine, &applied, records, bodies);
         // This replica's own bodies may be incomplete, so the next attempt does without them.
@@ -112,7 +118,7 @@ impl Unfinished {
     fn new(source: SnapshotId, own: Option<OwnBodies>, now: Instant) -> Self {
         Self {
             source,
-            records: Vec::new(),
+            records: Packer::default(),
             last_body: own.as_ref().and_then(|own| own.last),
             bodies: own.map(|own| own.segments.writer()),
             last_chunk: now,
@@ -136,7 +142,7 @@ impl Unfinished {
     fn progress(&self) -> SnapshotProgress {
         SnapshotProgress {
             last_body: self.last_body.map(|key| key.to_vec().into()).unwrap_or_default(),
-            records: self.records.len() as u64,
+            records: self.records.count(),
             vote: None,
         }
     }
@@ -154,7 +160,7 @@ impl Unfinished {
             writer.put(key, &body.value)?;
             self.last_body = Some(key);
         }
-        self.records.extend(records);
+        records.into_iter().for_each(|record| self.records.push(&record));
         Ok(())
     }
 }

@@ -18,6 +18,7 @@ use transport::Peers;
 
 use super::error::ReplicaError;
 use super::machine::{Machine, SnapshotBodies, StateMachine};
+use super::snapshot_packs::{Packer, unpack_from};
 use crate::base::Ask;
 
 /// A chunk gets no further data from this size on. A thin link gets smaller ones.
@@ -37,7 +38,8 @@ pub(super) struct Transfer {
 }
 
 struct OpenSnapshot {
-    records: Vec<proto::Record>,
+    applied: Option<proto::Applied>,
+    packs: Vec<proto::Record>,
     bodies: Option<SnapshotBodies>,
 }
 
@@ -52,9 +54,7 @@ impl Transfer {
         };
         // Ask first: a node that is away must not cost a read of the whole state.
         let mut progress = self.send(header(self.stored.machine.checkpointed())).await?;
-        let opened = self.stored.blocking(|machine| machine.open_chunks()).await;
-        let (proto::Snapshot { applied, records }, bodies) = opened?;
-        let source = Arc::new(OpenSnapshot { records, bodies });
+        let source = Arc::new(self.stored.blocking(OpenSnapshot::read).await?);
         loop {
             if let Some(vote) = progress.vote {
                 return Ok(vote);
@@ -62,7 +62,7 @@ impl Transfer {
             let begun = Instant::now();
             let source = source.clone();
             let bytes_max = self.peers.bulk_bytes(self.target).min(CHUNK_BYTES_MAX);
-            let chunk = header(applied.clone());
+            let chunk = header(source.applied.clone());
             let fill = move |machine: &dyn Machine| source.fill(machine, chunk, progress, bytes_max);
             let chunk = self.stored.blocking(fill).await?;
             let pause = Duration::from_secs_f64(chunk.encoded_len() as f64 / BYTES_PER_SECOND_MAX);
@@ -84,6 +84,23 @@ impl Transfer {
 }
 
 impl OpenSnapshot {
+    /// Reads the last checkpoint. Blocks.
+    fn read(machine: &dyn Machine) -> Result<Self, StorageError> {
+        let (proto::Snapshot { applied, records }, bodies) = machine.open_chunks()?;
+        let mut packs = records;
+        // The meta group, which has no bodies, does not pack its records itself.
+        if bodies.is_none() {
+            let mut packer = Packer::default();
+            packs.into_iter().for_each(|record| packer.push(&record));
+            packs = packer.finish();
+        }
+        Ok(Self {
+            applied,
+            packs,
+            bodies,
+        })
+    }
+
     /// Fills a chunk with what follows the receiver's progress. Blocks.
     fn fill(
         &self,
@@ -109,12 +126,12 @@ impl OpenSnapshot {
                 chunk.bodies.push(proto::Record { key, value });
             }
         }
-        let mut records = self.records.iter().skip(progress.records as usize);
+        let mut records = unpack_from(&self.packs, progress.records);
         while has_room(bytes)
             && let Some(record) = records.next()
         {
             bytes += record.encoded_len();
-            chunk.records.push(record.clone());
+            chunk.records.push(record);
         }
         chunk.is_last = chunk.bodies.is_empty() && chunk.records.is_empty();
         chunk.after = Some(progress);

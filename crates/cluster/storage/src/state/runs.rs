@@ -93,7 +93,7 @@ impl<'a> Runs<'a> {
     }
 
     /// The changes that replace the runs from a position on by one run. `None`: it is too large.
-    fn replace_from(
+    pub(super) fn replace_from(
         &self,
         first: usize,
         records: Sorted<'_>,

@@ -149,6 +149,7 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
             expires_in_s: session.expires_in_s,
             next_sequence: session.next_sequence,
             sent_before: session.sent_before,
+            missed_at_end: Some(session.missed_at_end).filter(|missed| *missed > 0),
             subscriptions: session.subscriptions.into_iter().map(saved).collect(),
             streams: session.streams.into_iter().map(saved_reader).collect(),
             will: session.will.map(|will| saved_will(*will)),
@@ -172,6 +173,7 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
                 subscription_ids: message.subscription_ids,
                 share: Some(message.share_filter).filter(|share| !share.is_empty()),
                 received: message.received,
+                missed: Some(message.missed).filter(|missed| *missed > 0),
             })
         }
     }
@@ -192,6 +194,7 @@ fn part_of(line: SessionLine, now_ms: u64) -> Result<SessionPart, String> {
             streams: session.streams.into_iter().map(reader_position).collect(),
             next_sequence: session.next_sequence,
             sent_before: session.sent_before,
+            missed_at_end: session.missed_at_end.unwrap_or(0),
             ..RestoreSession::default()
         }),
         SessionLine::Message(message) => Part::Message(message_of(message, now_ms)?),
@@ -222,6 +225,7 @@ fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, Stri
         subscription_ids: message.subscription_ids,
         share_filter: message.share.unwrap_or_default(),
         received: message.received,
+        missed: message.missed.unwrap_or(0),
         ..RestoreMessage::default()
     })
 }
@@ -382,6 +386,7 @@ mod tests {
             }],
             next_sequence: 12,
             sent_before: 3,
+            missed_at_end: 4,
             ..RestoreSession::default()
         });
         let message = Part::Message(RestoreMessage {
@@ -405,6 +410,7 @@ mod tests {
             subscription_ids: vec![9],
             share_filter: "$share/g/a".to_owned(),
             received: true,
+            missed: 2,
             backup: 0,
         });
         for part in [session, message] {

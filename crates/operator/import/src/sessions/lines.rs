@@ -94,6 +94,7 @@ fn saved_session(id: &str, client: &Client<'_>, sequences: &[u64], now_s: u64) -
         next_sequence: sequences.last().map_or(0, |last| last + 1),
         sent_before: last_sent.map_or(0, |index| sequences[index] + 1),
         subscriptions,
+        missed_at_end: None,
         streams: Vec::new(),
         will: None,
     }
@@ -122,6 +123,7 @@ fn saved_message(
         retain: delivery.retain,
         subscription_ids: delivery.subscription_ids.clone(),
         share: None,
+        missed: None,
         received: delivery.stage == Stage::Received,
     }
 }

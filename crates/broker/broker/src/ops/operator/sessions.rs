@@ -128,14 +128,16 @@ impl Operator {
                 Ok(()) => self.commit(entry).await.map_err(|error| error.to_string()),
                 Err(lacking) => Err(lacking.advice().to_owned()),
             };
-            match committed {
-                Ok(committed) => outcomes.extend(committed),
-                Err(reason) => {
-                    // Later entries would miss the sessions of this one, so they fail with it.
-                    outcomes.resize(indexes.clone().count(), Restored::Failed(reason));
-                    break;
-                }
+            let committed = committed.unwrap_or_else(|reason| vec![Restored::Failed(reason)]);
+            if let Some(failed) = committed
+                .iter()
+                .find(|outcome| matches!(outcome, Restored::Failed(_)))
+            {
+                // Later parts would miss the sessions of this entry, so they fail with it.
+                outcomes.resize(indexes.clone().count(), failed.clone());
+                break;
             }
+            outcomes.extend(committed);
         }
         indexes.zip(outcomes).collect()
     }
@@ -385,6 +387,9 @@ fn outcome_of(response: ShardResponse, shard: ShardId, unannounced: &mut Option<
             Reason::NoSession => Restored::NoSession,
             reason => Restored::Refused(format!("refused by the shard: {reason:?}")),
         },
+        Some(Response::Ending(_)) => {
+            Restored::Failed("a large expired session is still being deleted: try again".to_owned())
+        }
         _ => Restored::Failed("unexpected answer from the shard".to_owned()),
     }
 }

@@ -48,6 +48,7 @@ impl Ops {
         report: &(dyn Fn(&str, Cancellation) + Sync),
     ) -> Option<()> {
         let mut bar = self.bar_for(&query);
+        let mut unfinished = None;
         loop {
             let found = self.ask_shard(shard, Question::Command(query.clone())).await;
             let Answer::Command(page) = found?.answer? else {
@@ -58,7 +59,8 @@ impl Ops {
                 self.cancel_copies(shard, Vec::new(), bar.take()).await?;
                 continue;
             }
-            for queues in page.queues.chunks(QUEUES_MAX) {
+            let complete = complete_queues(&mut unfinished, page.queues, page.next.as_deref());
+            for queues in complete.chunks(QUEUES_MAX) {
                 let results = self.cancel_copies(shard, queues.to_vec(), None).await?;
                 for (queue, result) in queues.iter().zip(results) {
                     report(&queue.client, result);
@@ -111,5 +113,55 @@ impl Ops {
             tracing::error!(%error, shard = slot.id.0, "reading a queued message failed");
         });
         Some(Answer::Command(page.ok()?).into())
+    }
+}
+
+/// The queues whose search ends with this page. One that continues on the next page waits in
+/// `unfinished`, because all its copies of a command are cancelled together or not at all.
+fn complete_queues(
+    unfinished: &mut Option<QueuedCopies>,
+    mut page: Vec<QueuedCopies>,
+    next: Option<&str>,
+) -> Vec<QueuedCopies> {
+    if let Some(mut earlier) = unfinished.take() {
+        if page.first().is_some_and(|first| first.client == earlier.client) {
+            let rest = page.remove(0);
+            earlier.messages.extend(rest.messages);
+            earlier.sequences.extend(rest.sequences);
+        }
+        page.insert(0, earlier);
+    }
+    if let Some((client, _)) = next.and_then(|next| next.split_once('\0')) {
+        *unfinished = page.pop_if(|last| last.client == client);
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copies(client: &str, sequences: &[u64]) -> QueuedCopies {
+        QueuedCopies {
+            client: client.to_owned(),
+            messages: vec![cluster_proto::MessageReference::default(); sequences.len()],
+            sequences: sequences.to_vec(),
+        }
+    }
+
+    #[test]
+    fn copies_on_several_pages_of_a_queue_are_cancelled_together() {
+        let mut unfinished = None;
+        let mut page = |queues, next| complete_queues(&mut unfinished, queues, next);
+        assert_eq!(
+            page(vec![copies("a", &[1]), copies("b", &[2])], Some("b\x003")),
+            [copies("a", &[1])]
+        );
+        assert_eq!(page(Vec::new(), Some("b\x007")), []);
+        assert_eq!(
+            page(vec![copies("b", &[8]), copies("c", &[1])], Some("c\x002")),
+            [copies("b", &[2, 8])]
+        );
+        assert_eq!(page(Vec::new(), None), [copies("c", &[1])]);
     }
 }

@@ -25,6 +25,9 @@ use crate::raft::take_in_parts;
 /// Space for a body's key and checksum.
 pub(super) const RECORD_BYTES: u64 = 32;
 
+/// The ids of messages that are listed while the state is locked once.
+const LISTED_MAX: usize = 1 << 16;
+
 /// The state of a shard and its message bodies on the disk.
 pub(super) struct Disk {
     pub(super) store: StateStore,
@@ -44,8 +47,9 @@ pub(super) struct Prepared {
     applied: proto::Applied,
     /// Bodies up to this log index are to be spilled. It is the position of the last checkpoint.
     spill_to: u64,
-    /// All messages that the state refers to, in order.
-    needed: Vec<MessageId>,
+    /// All messages that the state refers to, in order. Some that it has just released may be among
+    /// them.
+    pub(super) needed: Vec<MessageId>,
     pinned_bytes: u64,
 }
 
@@ -84,17 +88,21 @@ impl Disk {
 }
 
 pub(super) fn restore_state(store: &StateStore) -> Result<ShardState, StorageError> {
-    let mut records = Vec::new();
-    store.scan(&[], &mut |key, value| {
-        if key != Spilled::KEY && key != APPLIED {
-            records.push((key.to_vec(), value));
-        }
-        Ok(())
-    })?;
-    ShardState::restore(records).map_err(|error| StorageError::Damaged {
-        what: "a shard's checkpoint",
-        detail: error.to_string(),
-    })
+    ShardState::restore_scanned(
+        |add| {
+            store.scan(&[], &mut |key, value| {
+                if key == Spilled::KEY || key == APPLIED {
+                    Ok(())
+                } else {
+                    add(key, &value)
+                }
+            })
+        },
+        |error| StorageError::Damaged {
+            what: "a shard's checkpoint",
+            detail: error.to_string(),
+        },
+    )
 }
 
 impl Shard {
@@ -160,9 +168,24 @@ impl Shard {
         self.checkpointed.lock().as_ref().map_or(0, index_of)
     }
 
+    /// Lists the live messages in parts. Entries may be applied in between, but new ids are higher.
+    fn list_messages(&self) -> Vec<MessageId> {
+        let mut ids = Vec::new();
+        loop {
+            let last = ids.last().copied().unwrap_or_default();
+            let part: Vec<_> = self.read(|state| state.live_messages_after(last).take(LISTED_MAX).collect());
+            ids.extend_from_slice(&part);
+            if part.len() < LISTED_MAX {
+                return ids;
+            }
+        }
+    }
+
     /// Takes the changes in parts. Entries may be applied in between; their changes are in a later
     /// part.
     fn take_dirty(&self, spill_to: u64) -> Prepared {
+        let mut needed = self.list_messages();
+        let last_listed = needed.last().copied().unwrap_or_default();
         let (changes, prepared) = take_in_parts(|records_max| {
             let mut memory = self.memory.lock();
             let part = memory.state.take_dirty_part(records_max);
@@ -178,12 +201,17 @@ impl Shard {
                 changes: Changes::new(),
                 applied: memory.applied.clone(),
                 spill_to,
-                needed: memory.state.live_messages_up_to(u64::MAX).collect(),
+                needed: memory.state.live_messages_after(last_listed).collect(),
                 pinned_bytes: memory.state.pinned_bytes(),
             };
             (part.changes, Some(prepared))
         });
-        Prepared { changes, ..prepared }
+        needed.extend(&prepared.needed);
+        Prepared {
+            changes,
+            needed,
+            ..prepared
+        }
     }
 
     pub(super) fn write_checkpoint(&self) -> Result<proto::Applied, StorageError> {
@@ -217,13 +245,12 @@ impl Shard {
         if disk.is_closed || disk.prepared.is_some() || is_settled && !disk.may_move_old_data()? {
             return Ok(());
         }
+        let needed = self.list_messages();
         // After a later entry, the checkpoint may refer to bodies that the state has released.
-        let needed: Option<Vec<MessageId>> = self.read_applied(|state, applied| {
-            (applied.0 == index).then(|| state.live_messages_up_to(index).collect())
-        });
-        needed.map_or(Ok(()), |needed| {
-            self.write(&mut disk, Changes::new(), index, &needed)
-        })
+        if self.read_applied(|_, applied| applied.0 != index) {
+            return Ok(());
+        }
+        self.write(&mut disk, Changes::new(), index, &needed)
     }
 
     /// Spills bodies, and writes changes of the state durably. `needed` has all messages that the

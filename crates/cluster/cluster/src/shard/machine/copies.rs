@@ -93,6 +93,7 @@ impl Shard {
             subscription_ids: item.subscription_ids,
             share_filter: share_filter.unwrap_or_default(),
             received: item.received,
+            missed: item.missed,
             ..RestoreMessage::default()
         }))
     }
@@ -113,6 +114,7 @@ fn session_part(session: SessionCopy, now_ms: u64) -> RestoreSession {
         subscriptions: session.subscriptions,
         next_sequence: session.next_sequence,
         sent_before: session.sent_before,
+        missed_at_end: session.missed_at_end,
         streams: session.streams,
         will: session.will.map(Box::new),
         ..RestoreSession::default()

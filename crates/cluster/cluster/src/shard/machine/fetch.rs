@@ -121,9 +121,11 @@ impl Shard {
             }
         }
         page.queues.retain_mut(|queue| {
-            queue
-                .messages
-                .retain(|message| copies.contains(&(*message).into()));
+            let listed = queue.sequences.iter().zip(&queue.messages);
+            (queue.sequences, queue.messages) = listed
+                .filter(|(_, message)| copies.contains(&(**message).into()))
+                .map(|(sequence, message)| (*sequence, *message))
+                .unzip();
             !queue.messages.is_empty()
         });
         Ok(page)

@@ -1,12 +1,15 @@
 //! Snapshots of a shard: the records of its last checkpoint, and the message bodies that they refer
 //! to. Bodies are not part of the state. They are in the log until they are *spilled*, that is,
 //! copied to files called *segments*. The receiver writes them to segments of its own.
+//!
+//! The `records` of a `proto::Snapshot` are packs here: see `raft::snapshot_packs`.
 
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_state::{Changes, MessageId};
+use prost::Message;
 use storage::{SegmentKey, Segments, StorageError};
 
 use super::Shard;
@@ -14,7 +17,8 @@ use super::bodies::{message_of, segment_key};
 use super::checkpoint::{Disk, restore_state};
 use super::spilled::Spilled;
 use crate::base::fault;
-use crate::meta::{index_of, read_records, replace_records};
+use crate::meta::{APPLIED, index_of, read_applied};
+use crate::raft::snapshot_packs::{Packer, unpack, unpack_from};
 use crate::raft::{OwnBodies, SnapshotBodies};
 
 /// Prefix of the state's records of messages. The rest of the key is the message id, as for bodies.
@@ -87,7 +91,7 @@ impl Shard {
     /// crash at any time, the bodies for the stored state are there.
     pub(super) fn install_snapshot(
         &self,
-        mut snapshot: proto::Snapshot,
+        snapshot: proto::Snapshot,
         segments: Option<Segments>,
     ) -> Result<(), StorageError> {
         let mut disk = self.disk.lock();
@@ -99,10 +103,13 @@ impl Shard {
         disk.spilled.blocks.clear();
         disk.spilled
             .retain(&message_ids(&snapshot), index_of(&applied), u64::MAX)?;
-        let key = Spilled::KEY.into();
-        let value = disk.spilled.record().into();
-        snapshot.records.push(proto::Record { key, value });
-        replace_records(&mut disk.store, snapshot)?;
+        let own = [
+            (APPLIED.to_vec(), applied.encode_to_vec()),
+            (Spilled::KEY.to_vec(), disk.spilled.record()),
+        ];
+        let records = snapshot.records.into_iter().flat_map(unpack);
+        let records = records.map(|record| (record.key.to_vec(), record.value.to_vec()));
+        disk.store.replace(own.into_iter().chain(records))?;
         disk.store.sync()?;
         disk.prepared = None;
         let state = restore_state(&disk.store)?;
@@ -147,17 +154,27 @@ impl Shard {
 }
 
 /// The replicated records of the last checkpoint.
-fn read_state(disk: &Disk) -> Result<proto::Snapshot, StorageError> {
-    let mut snapshot = read_records(&disk.store)?;
-    snapshot.records.retain(|record| record.key != Spilled::KEY);
-    Ok(snapshot)
+pub(super) fn read_state(disk: &Disk) -> Result<proto::Snapshot, StorageError> {
+    let mut packer = Packer::default();
+    disk.store.scan(&[], &mut |key, value| {
+        if key != Spilled::KEY && key != APPLIED {
+            packer.push(&proto::Record {
+                key: Bytes::copy_from_slice(key),
+                value: value.into(),
+            });
+        }
+        Ok(())
+    })?;
+    Ok(proto::Snapshot {
+        applied: read_applied(&disk.store)?,
+        records: packer.finish(),
+    })
 }
 
 /// The messages that a snapshot refers to, in order.
 fn message_ids(snapshot: &proto::Snapshot) -> Vec<MessageId> {
-    let keys = snapshot.records.iter();
-    let keys = keys.filter_map(|record| record.key.strip_prefix(&[MESSAGE_PREFIX]));
-    let mut ids: Vec<MessageId> = keys.filter_map(message_of).collect();
+    let id_of = |record: proto::Record| message_of(record.key.strip_prefix(&[MESSAGE_PREFIX])?);
+    let mut ids: Vec<MessageId> = unpack_from(&snapshot.records, 0).filter_map(id_of).collect();
     ids.sort_unstable();
     ids
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cluster_proto::raft::{LogId, entry::Payload};
 use cluster_proto::{
-    Append, Connect, NodeId, Publication, ShardCommand, ShardEntry, ShardId, Subscribe, Subscription, Will,
+    Append, Connect, NodeId, Publication, ShardEntry, ShardId, Subscribe, Subscription, Will,
     shard_command::Command,
 };
 use cluster_state::Effect;
@@ -50,11 +50,12 @@ pub(super) async fn single_shard() -> (TempDir, Cluster) {
 }
 
 fn apply(shard: &Shard, index: u64, command: Command) {
+    apply_all(shard, index, vec![command]);
+}
+
+fn apply_all(shard: &Shard, index: u64, commands: Vec<Command>) {
     let entry = ShardEntry {
-        commands: vec![ShardCommand {
-            fence: None,
-            command: Some(command),
-        }],
+        commands: commands.into_iter().map(crate::shard::command).collect(),
         ..ShardEntry::default()
     };
     let place = Applied {
@@ -192,4 +193,74 @@ async fn the_leader_stamps_its_entries_with_the_protocol() {
         panic!("{payload:?}");
     };
     assert_eq!(ShardEntry::decode(entry).unwrap().protocol, crate::PROTOCOL);
+}
+
+/// More messages than are listed at once.
+const LONG_QUEUE: u64 = 70_000;
+
+/// Applies the entries 1 to 3, which give `recorder` a long queue.
+fn fill_long_queue(shard: &Shard) {
+    let connect = Connect {
+        client: "recorder".into(),
+        session_expiry_s: 60,
+        ..Connect::default()
+    };
+    let subscribe = Subscribe {
+        client: "recorder".into(),
+        epoch: 1,
+        subscriptions: vec![Subscription {
+            filter: "t".into(),
+            qos: 1,
+            ..Subscription::default()
+        }],
+    };
+    apply(shard, 1, Command::Connect(connect));
+    apply(shard, 2, Command::Subscribe(subscribe));
+    let append = Command::Append(Append {
+        publication: Some(Publication {
+            topic: "t".into(),
+            qos: 1,
+            ..Publication::default()
+        }),
+        ..Append::default()
+    });
+    apply_all(shard, 3, vec![append; LONG_QUEUE as usize]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_a_long_queue_is_small_in_memory_and_complete() {
+    let (_files, cluster) = single_shard().await;
+    let shards = cluster.shards();
+    let open = |group| {
+        Shard::open(
+            ShardId(0),
+            group,
+            shards.context.clone(),
+            shards.log.group(group).unwrap(),
+        )
+        .unwrap()
+    };
+    let sender = open(9);
+    fill_long_queue(&sender);
+    sender.prepare_checkpoint().unwrap();
+    let needed = sender.disk.lock().prepared.as_ref().unwrap().needed.clone();
+    assert!(sender.read(|state| state.live_messages_up_to(3).eq(needed)));
+    sender.checkpoint().unwrap();
+
+    let snapshot = super::snapshot::read_state(&sender.disk.lock()).unwrap();
+    let bytes = snapshot.encoded_len() + size_of_val(&snapshot.records[..]);
+    assert!((bytes as u64) < 40 * LONG_QUEUE, "{bytes}");
+    let receiver = open(10);
+    receiver.install(snapshot, None).unwrap();
+    assert_eq!(receiver.totals().queued_messages, LONG_QUEUE);
+    let digest = cluster_state::ShardState::digest;
+    assert_eq!(receiver.read(digest), sender.read(digest));
+
+    // Deleting stored messages brings the next checkpoint closer, although its entry is short.
+    let end = cluster_proto::EndSession {
+        client: "recorder".into(),
+        ..Default::default()
+    };
+    apply(&receiver, 4, Command::EndSession(end));
+    assert!(receiver.log_bytes() > 100 * LONG_QUEUE);
 }

@@ -14,6 +14,10 @@ use super::Shard;
 /// The bytes that a checkpoint needs for one message in one queue.
 const REFERENCE_BYTES: u64 = 8;
 
+/// A checkpoint holds each deletion in memory, although one short entry can release thousands of
+/// messages. So a message that an earlier checkpoint has counts like this much log.
+const RELEASE_BYTES: u64 = 128;
+
 /// The parts of a log entry, in bytes.
 pub(super) struct EntrySize {
     whole: u64,
@@ -21,6 +25,8 @@ pub(super) struct EntrySize {
     offered: u64,
     stored: u64,
     references: u64,
+    /// The log indexes of the released messages.
+    released: Vec<u64>,
 }
 
 fn size_of(publication: &Publication) -> u64 {
@@ -38,6 +44,7 @@ impl EntrySize {
             offered: offered.map(size_of).sum(),
             stored: 0,
             references: 0,
+            released: Vec::new(),
         }
     }
 
@@ -48,8 +55,10 @@ impl EntrySize {
             }
         }
         for effect in effects {
-            if let Effect::MessageStored { publication, .. } = effect {
-                self.stored += size_of(publication);
+            match effect {
+                Effect::MessageStored { publication, .. } => self.stored += size_of(publication),
+                Effect::MessageReleased { id } => self.released.push(id.index),
+                _ => {}
             }
         }
     }
@@ -58,7 +67,13 @@ impl EntrySize {
 impl Shard {
     pub(super) fn note_unwritten(&self, entry: EntrySize) {
         let commands = entry.whole.saturating_sub(entry.offered.max(entry.stored));
-        self.log_bytes.fetch_add(entry.whole, Relaxed);
+        let deletions = entry
+            .released
+            .iter()
+            .filter(|index| **index <= self.purgeable())
+            .count() as u64;
+        self.log_bytes
+            .fetch_add(entry.whole + deletions * RELEASE_BYTES, Relaxed);
         self.body_bytes.fetch_add(entry.stored, Relaxed);
         self.state_bytes.fetch_add(commands + entry.references, Relaxed);
         self.reference_bytes.fetch_add(entry.references, Relaxed);
