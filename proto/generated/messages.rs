@@ -2294,6 +2294,9 @@ pub struct EndSession {
     /// Rejected as SESSION_EXISTS, without a change, if the client is connected.
     #[prost(bool, tag = "3")]
     pub only_if_offline: bool,
+    /// The same, unless the client has been away for over seven days. Since protocol 10.
+    #[prost(bool, tag = "4")]
+    pub only_if_forgotten: bool,
 }
 /// Restores a session from a backup, without a connection. Rejected as SESSION_EXISTS if the session
 /// exists, unless this backup restored it and no client has connected since. The answer is

@@ -159,6 +159,7 @@ fn commands_for_a_client_without_a_session_are_rejected() {
         Some(Reason::NoSession)
     );
     let end = Command::EndSession(EndSession {
+        only_if_forgotten: false,
         client: "nobody".into(),
         release_max: 0,
         only_if_offline: false,
@@ -472,6 +473,7 @@ fn an_operator_can_end_a_session_in_any_state() {
     let mut shard = Shard::new();
     let epoch = with_will(&mut shard, 60);
     shard.apply(Command::EndSession(EndSession {
+        only_if_forgotten: false,
         client: "c".into(),
         release_max: 0,
         only_if_offline: false,
@@ -668,6 +670,7 @@ fn deletion_of_offline_sessions_spares_a_connected_one() {
     let mut shard = Shard::new();
     let epoch = shard.connect("c").epoch;
     let end = Command::EndSession(EndSession {
+        only_if_forgotten: false,
         client: "c".into(),
         release_max: 0,
         only_if_offline: true,

@@ -457,7 +457,7 @@ fn command() -> impl Strategy<Value = Command> {
         ),
         2 => (0..3u32).prop_map(|release_max| Command::Tick(Tick { release_max })),
         1 => (client(), 0..3u32, any::<bool>()).prop_map(|(client, release_max, only_if_offline)| {
-            Command::EndSession(EndSession { client, release_max, only_if_offline })
+            Command::EndSession(EndSession { only_if_forgotten: release_max == 1, client, release_max, only_if_offline })
         }),
         1 => client().prop_map(|client| Command::DiscardWill(cluster_proto::DiscardWill { client })),
         1 => (1..3u64, 0..3u64, prop::collection::vec(filter(), 0..2))

@@ -1,6 +1,7 @@
 //! Tests of the replicated state: the effects of its commands, and invariants that hold for any
 //! history.
 
+mod absence;
 mod access;
 mod announcements;
 mod backup;
@@ -12,8 +13,10 @@ mod cost;
 mod fair_share;
 mod golden;
 mod grace;
+mod growth;
 mod hand_over;
 mod histories;
+mod long_queues;
 mod memory;
 mod meta;
 mod origins;

@@ -245,6 +245,7 @@ fn ending_a_session_in_parts_equals_ending_it_at_once() {
         |release_max| {
             let client = "large".into();
             Command::EndSession(EndSession {
+                only_if_forgotten: false,
                 client,
                 release_max,
                 only_if_offline: false,

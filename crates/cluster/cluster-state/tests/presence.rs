@@ -45,6 +45,7 @@ fn every_kind_of_end_has_one_event_with_its_reason() {
     }));
     for client in ["ended", "left"] {
         shard.apply(Command::EndSession(EndSession {
+            only_if_forgotten: false,
             client: client.into(),
             release_max: 0,
             only_if_offline: false,

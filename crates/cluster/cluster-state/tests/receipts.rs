@@ -137,6 +137,7 @@ fn a_session_that_ends_at_once_or_in_parts_reports_each_message() {
         let (mut shard, _) = subscribed(persistent("c"));
         send(&mut shard, &["0", "1", "2"]);
         shard.apply(Command::EndSession(EndSession {
+            only_if_forgotten: false,
             client: "c".into(),
             release_max,
             only_if_offline: false,

@@ -369,7 +369,11 @@ impl ShardState {
         let Some(id) = self.sessions.find(&command.client) else {
             return answer::rejected(Reason::NoSession);
         };
-        if command.only_if_offline && self.sessions.get(id).is_some_and(|session| session.connected) {
+        let is_in_use = |session: &StoredSession| {
+            command.only_if_offline && session.connected
+                || command.only_if_forgotten && !self.is_forgotten(session, context.now_ms)
+        };
+        if self.sessions.get(id).is_some_and(is_in_use) {
             return answer::rejected(Reason::SessionExists);
         }
         let previous = self.report_lost_owner(&command.client, effects);

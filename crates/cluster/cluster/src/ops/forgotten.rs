@@ -192,7 +192,7 @@ impl ForgottenSessions<'_> {
         if away_ms <= self.protected_ms() {
             return true;
         }
-        let has_ended = self.sessions.end_offline_session(client).await;
+        let has_ended = self.sessions.end_forgotten_session(client).await;
         if matches!(has_ended, Ok(true)) {
             self.local.observer.session_forgotten(client, away_ms, limit);
         }

@@ -68,7 +68,7 @@ impl Sessions {
     /// The shard has no leader with a quorum, or this node is stopping. The session may still end
     /// later.
     pub async fn end_session(&self, client: &str) -> Result<(), ProposeError> {
-        self.request_end(client, false).await.map(drop)
+        self.request_end(client, EndSession::default()).await.map(drop)
     }
 
     /// Ends a session unless its client is connected. Returns whether it has ended one.
@@ -76,10 +76,23 @@ impl Sessions {
     /// # Errors
     /// As for [`Self::end_session`].
     pub async fn end_offline_session(&self, client: &str) -> Result<bool, ProposeError> {
-        self.request_end(client, true).await
+        let terms = EndSession {
+            only_if_offline: true,
+            ..EndSession::default()
+        };
+        self.request_end(client, terms).await
     }
 
-    async fn request_end(&self, client: &str, only_if_offline: bool) -> Result<bool, ProposeError> {
+    /// Like `end_offline_session`, if the client has been away for over seven days.
+    pub(crate) async fn end_forgotten_session(&self, client: &str) -> Result<bool, ProposeError> {
+        let terms = EndSession {
+            only_if_forgotten: true,
+            ..EndSession::default()
+        };
+        self.request_end(client, terms).await
+    }
+
+    async fn request_end(&self, client: &str, terms: EndSession) -> Result<bool, ProposeError> {
         let shard = self.shards.shard_of_client(client);
         // The first part ends a large session. A tick may release the rest before the next part.
         let mut has_ended = false;
@@ -88,7 +101,7 @@ impl Sessions {
             Command::EndSession(EndSession {
                 client: client.to_owned(),
                 release_max,
-                only_if_offline,
+                ..terms
             })
         };
         let answer = self.request_in_parts(shard, &mut None, end).await?;
