@@ -12,6 +12,7 @@ pub mod memory_marks;
 mod outlook;
 mod pace;
 mod placement;
+mod receivers;
 mod space;
 mod stream_budget;
 mod verdict;
@@ -28,8 +29,9 @@ use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use pace::Pace;
 
-pub(crate) use outlook::{Forecast, Headroom};
+pub(crate) use outlook::{Forecast, Headroom, STREAMS_LIMIT};
 pub(crate) use placement::{Ledger, Step};
+pub(crate) use receivers::{QUEUE_LIMIT, Receivers};
 pub use space::MemoryUse;
 pub(crate) use space::{DiskChanges, disk_space, memory_space};
 pub(crate) use stream_budget::StreamBudget;

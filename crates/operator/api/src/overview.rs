@@ -121,8 +121,11 @@ pub struct RoomView {
     /// The level of use.
     pub state: RoomState,
     /// The first limit at which something is refused or dropped: `tight`, `full`, `file_system` for
-    /// inodes and quotas, or a configuration key.
+    /// inodes and quotas, `queue` for a long queue, or a configuration key.
     pub limit: String,
+    /// The session, tenant or group that fills the room up to that limit, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receiver: Option<String>,
     /// The bytes that are left until that limit.
     pub left_bytes: u64,
     /// The time until then, at the present rate. `None` if the use does not grow.

@@ -79,7 +79,10 @@ fn room_table(nodes: &[NodeNumbers]) -> String {
                 resource.to_owned(),
                 room.state.as_str().to_owned(),
                 format!("{} MiB", room.left_bytes >> 20),
-                cell(&room.limit),
+                match &room.receiver {
+                    Some(receiver) => plain(&format!("{} ({receiver})", room.limit)),
+                    None => cell(&room.limit),
+                },
                 span(room.left_s),
                 plain(&room.largest_uses(USES_SHOWN)),
             ]);

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use cluster_proto::{ReplicaSize, RoomOutlook, RoomReport, Size, Space};
-use cluster_state::{Footprint, Partition, ShardState};
+use cluster_state::{Footprint, MetaState, Partition, ShardState};
 use storage::DiskSpace;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
-use crate::room::{DiskChanges, Forecast, Headroom, MemoryUse, Resource, disk_space, memory_space};
+use crate::room::{
+    DiskChanges, Forecast, Headroom, MemoryUse, QUEUE_LIMIT, Receivers, Resource, STREAMS_LIMIT, disk_space,
+    memory_space,
+};
 use crate::shard::Shards;
 
 /// The time that the log gets to give back its surplus. Until then, that counts as free space.
@@ -26,12 +29,11 @@ pub(super) struct MeasuredDisk {
 /// The data that this node stores.
 struct Stored {
     replicas: Vec<ReplicaSize>,
-    /// The data of all replicas.
+    /// The data of all replicas, and the routes.
     footprint: Footprint,
     users: Size,
-    /// The bytes of streams, and the part of them that groups have not finished.
     stream_bytes: u64,
-    backlog_bytes: u64,
+    receivers: Receivers,
 }
 
 impl Stored {
@@ -83,7 +85,10 @@ impl<'a> RoomReporter<'a> {
         let before = room.own_report().unwrap_or_default();
         let stored = self.stored();
         let disk = self.disk_report(measured, &stored, is_full(before.disk));
-        let memory_use = room.memory_use().filter(|memory| memory.budget < u64::MAX);
+        let mut memory_use = room.memory_use().filter(|memory| memory.budget < u64::MAX);
+        if let Some(memory) = &mut memory_use {
+            memory.reserved += self.meta.group.machine.unwritten_bytes();
+        }
         let message_bytes = (stored.footprint.queues + stored.footprint.streams).memory_bytes;
         let stored_bytes = stored.total().memory_bytes;
         let memory = memory_use
@@ -104,6 +109,7 @@ impl<'a> RoomReporter<'a> {
             memory,
             replicas: stored.replicas.clone(),
         });
+        room.set_full_tenants(stored.receivers.full_tenants(room.verdict().until_tight));
         room.set_outlooks(
             disk.map(|space| self.disk_outlook(space, measured, &stored)),
             memory
@@ -115,23 +121,23 @@ impl<'a> RoomReporter<'a> {
     fn stored(&self) -> Stored {
         let mut stored = Stored {
             replicas: Vec::new(),
-            footprint: Footprint::default(),
+            footprint: self.meta.route_footprint(),
             users: self.meta.read(|state| state.access().users().size()),
             stream_bytes: 0,
-            backlog_bytes: 0,
+            receivers: Receivers::default(),
         };
+        let has_tenants = self.meta.read(MetaState::has_tenants);
         for slot in &self.shards.slots {
             let Some(replica) = slot.replica() else { continue };
-            let footprint = replica.machine.read(|state: &ShardState| {
+            let (footprint, has_full_queue) = replica.machine.read(|state: &ShardState| {
                 stored.stream_bytes += state.partitions().map(Partition::bytes).sum::<u64>();
-                let groups = state.partitions().filter(|partition| partition.plan().is_group);
-                stored.backlog_bytes += groups.map(Partition::backlog_bytes).sum::<u64>();
-                state.footprint()
+                (state.footprint(), stored.receivers.add(state, has_tenants))
             });
             stored.footprint.add(&footprint);
             stored.replicas.push(ReplicaSize {
                 shard: slot.id.into(),
                 size: Some(footprint.total()),
+                has_full_queue,
             });
         }
         stored
@@ -171,10 +177,11 @@ impl<'a> RoomReporter<'a> {
         limits.push(Headroom::of_streams(
             budget,
             stored.stream_bytes,
-            stored.backlog_bytes,
+            stored.receivers.backlog_bytes(),
         ));
         let growing = [stored.total().disk_bytes, space.foreign];
         let mut outlook = self.disk_forecast.outlook(space, growing, &limits, &uses);
+        outlook.receiver = self.receiver_at(&outlook.limit, Resource::Disk, stored);
         if measured.space.is_restricted && ["tight", "full"].contains(&outlook.limit.as_str()) {
             "file_system".clone_into(&mut outlook.limit);
         }
@@ -187,10 +194,34 @@ impl<'a> RoomReporter<'a> {
         let limits = self.cluster_limits(Resource::Memory, stored);
         // Connections come in waves, which say nothing about the future.
         let growing = [stored.total().memory_bytes, 0];
-        self.memory_forecast.outlook(space, growing, &limits, &uses)
+        let mut outlook = self.memory_forecast.outlook(space, growing, &limits, &uses);
+        outlook.receiver = self.receiver_at(&outlook.limit, Resource::Memory, stored);
+        outlook
     }
 
-    /// The limits on the whole cluster's data of this resource, judged by this node's replicas.
+    fn fullest_queue(&self, resource: Resource, stored: &Stored) -> Option<(String, Headroom)> {
+        let left = self.shards.room.verdict().until_tight;
+        stored.receivers.fullest_queue(resource, left)
+    }
+
+    /// The name of the receiver that reaches a limit first. It is empty for the other limits.
+    fn receiver_at(&self, limit: &str, resource: Resource, stored: &Stored) -> String {
+        let name = match limit {
+            QUEUE_LIMIT => self.fullest_queue(resource, stored).map(|(name, _)| name),
+            STREAMS_LIMIT => stored.receivers.largest_backlog().and_then(|id| {
+                self.meta.read(|state| {
+                    let mut streams = state.streams().iter();
+                    streams
+                        .find(|stream| stream.id == id)
+                        .map(|stream| stream.name.clone())
+                })
+            }),
+            _ => None,
+        };
+        name.unwrap_or_default()
+    }
+
+    /// The limits on the whole cluster's data of this resource and on its fullest queue, judged by this node's replicas.
     fn cluster_limits(&self, resource: Resource, stored: &Stored) -> Vec<Headroom> {
         let max = self.local.observer.stored_limits();
         let here = self.shards.local_totals();
@@ -237,7 +268,8 @@ impl<'a> RoomReporter<'a> {
                 left_bytes: (bytes_max as u64).saturating_sub(used_bytes),
             }
         };
-        applying.map(headroom).collect()
+        let queue = self.fullest_queue(resource, stored).map(|(_, headroom)| headroom);
+        applying.map(headroom).chain(queue).collect()
     }
 }
 

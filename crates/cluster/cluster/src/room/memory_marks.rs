@@ -1,4 +1,4 @@
-//! All thresholds of a node's memory, in percent of its budget. `docs/operation/full-disk.md` has
+//! All thresholds of a node's memory, in percent of its budget. `docs/operation/when-full.md` has
 //! the same table.
 //!
 //! The cluster's verdict applies them to the node with the least room. Each node also applies them

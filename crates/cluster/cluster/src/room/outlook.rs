@@ -24,6 +24,9 @@ const GROWING_S: u64 = 24 * 3600;
 /// Growth that takes longer than this to fill the room counts as none.
 const HORIZON_S: u64 = 365 * 24 * 3600;
 
+/// The name of the streams' budget.
+pub(crate) const STREAMS_LIMIT: &str = "queues.disk_bytes_max";
+
 /// The distance of one kind of data from its limit.
 #[derive(Clone, Copy)]
 pub(crate) struct Headroom {
@@ -40,7 +43,7 @@ impl Headroom {
         let is_near = stream_bytes > budget - budget / 8;
         let used_bytes = if is_near { backlog_bytes } else { stream_bytes };
         Self {
-            limit: "queues.disk_bytes_max",
+            limit: STREAMS_LIMIT,
             used_bytes,
             left_bytes: budget.saturating_sub(used_bytes),
         }

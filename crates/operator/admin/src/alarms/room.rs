@@ -107,6 +107,13 @@ fn filling_alarm(node: &str, resource: &str, view: &RoomView) -> Option<Alarm> {
             let title = format!("The {resource} of {node} has no room for more data");
             (title, hint.to_owned())
         }
+        RoomState::Filling if let Some(receiver) = &view.receiver => (
+            format!("Messages for {receiver} fill the {resource} of {node}"),
+            match view.left_bytes {
+                0 => "It takes no more. Let it fetch them, delete it, or add room. ".to_owned(),
+                _ => room_left(view),
+            },
+        ),
         RoomState::Filling if is_setting && view.left_bytes == 0 => (
             format!("{node} has reached {}", view.limit),
             "Raise that limit, or delete stored data. ".to_owned(),
@@ -130,6 +137,7 @@ fn room_left(view: &RoomView) -> String {
     let until = match view.limit.as_str() {
         "" => String::new(),
         mark @ ("tight" | "full") => format!(" until it is {mark}"),
+        "queue" => " until it takes no more".to_owned(),
         "file_system" => " until a quota of the file system".to_owned(),
         key => format!(" until {key}"),
     };
@@ -161,6 +169,7 @@ mod tests {
             bytes: mib << 20,
         };
         let mut view = RoomView {
+            receiver: None,
             state: RoomState::Filling,
             limit: "queues.disk_bytes_max".to_owned(),
             left_bytes: 900 << 20,

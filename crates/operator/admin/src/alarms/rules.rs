@@ -325,7 +325,7 @@ pub(super) const RULES: &[Rule] = &[
         metric: "flotilla_queues_near_limit",
         subject: Subject::Cluster,
         title: "Queues are nearly full",
-        text: "Sessions above 80 % of their limit: {value}. A full queue loses messages. `flotilla ctl \
+        text: "Sessions above 80 % of their limit: {value}. A full queue misses messages. `flotilla ctl \
                clients behind` names them.",
         page: "clients",
         ..POSITIVE

@@ -47,9 +47,10 @@ const colourOf = (kind) =>
   GREYS[kind] ?? `var(--node-${KINDS.includes(kind) ? KINDS.indexOf(kind) : KINDS.length})`;
 
 /// The room that is left until the first limit, and for how long.
-function outlook({ state, limit, left_bytes, left_s }) {
+function outlook({ state, limit, receiver, left_bytes, left_s }) {
   if (state === 'full') return limit === 'file_system' ? 'full: out of inodes, or at a quota' : 'full';
-  const until = limit ? ` until ${limit === 'file_system' ? 'a quota' : limit}` : '';
+  const reached = limit === 'file_system' ? 'a quota' : limit;
+  const until = receiver ? ` for ${receiver}` : limit && ` until ${reached}`;
   const lasts = left_s === null ? '' : `, about ${span(left_s)} at the present rate`;
   return `${state === 'fine' ? '' : `${state}: `}${bytes(left_bytes)} left${until}${lasts}`;
 }

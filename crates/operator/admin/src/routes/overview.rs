@@ -138,6 +138,7 @@ fn room_view(mut outlook: RoomOutlook) -> RoomView {
             State::Full => RoomState::Full,
         },
         limit: outlook.limit,
+        receiver: Some(outlook.receiver).filter(|name| !name.is_empty()),
         left_bytes: outlook.left_bytes,
         left_s: outlook.left_s,
         uses: Vec::from_iter(outlook.uses.into_iter().map(|used| RoomUse {
