@@ -54,10 +54,15 @@ async fn fill(cluster: &Cluster, make: MakeFilter) -> Result<Vec<Client>> {
     bail!("no subscription was refused")
 }
 
-fn check_serving(cluster: &mut Cluster) -> Result<()> {
+/// No process has ended, and all nodes are ready. A busy machine may pause one for a moment.
+async fn expect_serving(cluster: &mut Cluster) -> Result<()> {
     for node in cluster.all() {
-        let is_serving = cluster.is_running(node) && cluster.is_ready(node);
-        ensure!(is_serving, "node {node} has stopped: {}", cluster.log(node));
+        ensure!(
+            cluster.is_running(node),
+            "node {node} has stopped: {}",
+            cluster.log(node)
+        );
+        wait_ready(cluster, node, true, WITHIN).await?;
     }
     Ok(())
 }
@@ -70,7 +75,7 @@ async fn fill_and_fetch(cluster: &mut Cluster, make: MakeFilter) -> Result<Vec<C
     let mut worker = client(cluster, 1, "worker").await?;
     subscribe(&mut worker, GROUP, 1).await?;
     expect_text(&mut worker, "job").await?;
-    check_serving(cluster)?;
+    expect_serving(cluster).await?;
     Ok(clients)
 }
 
@@ -86,7 +91,7 @@ async fn expect_room(cluster: &mut Cluster) -> Result<()> {
     };
     let is_free = wait_for(async || cluster.all().into_iter().all(has_room), WITHIN).await;
     is_free.with_context(|| cluster.admin_get(1, "/api/v1/overview").unwrap_or_default())?;
-    check_serving(cluster)
+    expect_serving(cluster).await
 }
 
 async fn fill_small_disks(make: MakeFilter, is_killed: bool) -> Result<()> {
@@ -126,7 +131,7 @@ async fn fill_memory(make: MakeFilter) -> Result<()> {
         let peak_mib = resident_peak(cluster.pid(node))? >> 20;
         ensure!(peak_mib <= BUDGET_MIB, "node {node} took {peak_mib} MiB");
     }
-    check_serving(&mut cluster)
+    expect_serving(&mut cluster).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,6 +50,53 @@ async fn a_message_is_refused_with_quota_exceeded_if_all_queues_are_full() -> Re
     expect_dropped(&broker, "queue_full", 5).await
 }
 
+/// The payload of the next message, and the number of messages that are missing before it.
+async fn receive_with_gap(client: &mut Client) -> Result<(u64, u64)> {
+    let publication = client.receive().await?.publication;
+    let properties = publication.properties().user_properties;
+    let notice = properties.iter().find(|(name, _)| name == "missed-messages");
+    let missed = notice.map_or(Ok(0), |(_, count)| count.parse())?;
+    Ok((str::from_utf8(publication.payload_slice())?.parse()?, missed))
+}
+
+#[tokio::test]
+async fn the_first_message_behind_a_gap_says_how_many_are_missing() -> Result<()> {
+    for when_full in ["drop-oldest", "drop-new"] {
+        let broker = with_config(&format!("[queues]\nmessages_max = 3\nwhen_full = '{when_full}'"))?;
+        // It takes every message, so none is refused.
+        let mut publisher = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("p")).await?;
+        publisher.subscribe("t", 0).await?;
+        for is_persistent in [true, false] {
+            let options = ConnectOptions::v5("slow").persistent_if(is_persistent);
+            let mut slow = Client::connect(broker.mqtt_addr(), options.receive_maximum(1)).await?;
+            slow.subscribe("t", 1).await?;
+            let mut send = async |number: u64| {
+                publisher
+                    .publish(Message::new("t", number.to_string()).qos(1))
+                    .await
+            };
+            for number in 0..20 {
+                send(number).await?;
+            }
+            let (mut expected, mut all_missed) = (0, 0);
+            for next in 20.. {
+                let (number, missed) = receive_with_gap(&mut slow).await?;
+                ensure!(
+                    number == expected + missed,
+                    "{when_full}, {is_persistent}: {number} after {missed} for {expected}"
+                );
+                (expected, all_missed) = (number + 1, all_missed + missed);
+                if number > 30 {
+                    break;
+                }
+                send(next).await?;
+            }
+            ensure!(all_missed >= 16, "{when_full}, {is_persistent}: {all_missed}");
+        }
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn all_retained_messages_pass_the_small_queue_of_a_persistent_session() -> Result<()> {
     for config in ["[queues]\nmessages_max = 5", "[queues]\nbytes_max = \"1KiB\""] {

@@ -125,6 +125,15 @@ fn a_machine_of_the_same_size_replaces_one_that_absent_devices_have_filled() {
 }
 
 #[test]
+fn a_gap_that_is_not_announced_is_caught() {
+    is_caught("and was told of", |seed| {
+        let mut options = options(seed, 3, &[LARGE, LARGE, SMALL]);
+        options.faults.hides_gaps = true;
+        run(&options, flood_the_smallest_disk)
+    });
+}
+
+#[test]
 fn a_cluster_that_fills_a_disk_is_caught() {
     is_caught("its storage failed", |seed| {
         let mut options = options(seed, 3, &[LARGE, LARGE, SMALL]);

@@ -105,6 +105,7 @@ pub(crate) static FULL: [Part; 16] = [
             "tests/cluster::changed_settings::",
             "tests/cluster::full_disk::",
             "tests/cluster::moved::",
+            "tests/cluster::overflow::a_",
             "tests/cluster::recover::",
             "tests/cluster::room::",
             "tests/cluster::shared_disk::a_log_",

@@ -238,7 +238,7 @@ section! {
         /// Unacknowledged QoS 1 and 2 messages that a client may have sent (Receive Maximum in
         /// CONNACK). The node stops reading from a client that exceeds it until earlier messages
         /// are acknowledged. It disconnects the client with 0x93 (receive maximum exceeded) only if
-        /// its QoS 2 messages without PUBREL also exceed `queues.bytes_max`.
+        /// its QoS 2 messages without PUBREL also exceed the size of a queue.
         receive_maximum: u16 = 4096, 1 => 65_535;
         /// QoS 1 and 2 messages in flight to a client, even if its own Receive Maximum is higher.
         /// Further messages wait in the queue.

@@ -4,10 +4,7 @@ use super::ByteSize;
 
 section! {
     /// Protection against running out of memory; `docs/operation/overload.md` lists the levels and their
-    /// effects. Messages that were acknowledged for a persistent session are not dropped, with one
-    /// exception: if all queue entries together (17 bytes per message) take more than a quarter of
-    /// the budget, the longest queues of disconnected clients lose messages from level 2 on (90 %
-    /// of the budget), as if they were full.
+    /// effects. Messages that were acknowledged for a persistent session are never dropped for it.
     pub struct Overload {
         /// Memory budget of the node, compared with its resident memory. 0B: nine tenths of the
         /// machine's memory. In a control group with a memory limit, such as a container, the node

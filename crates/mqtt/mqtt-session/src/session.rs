@@ -4,6 +4,8 @@ mod gap;
 mod lent;
 mod window;
 
+use std::collections::BTreeMap;
+
 use bytestring::ByteString;
 use mqtt_codec::{
     Acknowledgement, Auth, Disconnect, Packet, PacketId, ProtocolVersion, Publication, PublishHead, QoS,
@@ -50,8 +52,9 @@ pub enum Action {
     Release(PacketId),
     /// PUBREC was received for this delivery: store that, then call `pubrec_stored`.
     StorePubRec(u64),
-    /// The client has refused a QoS 2 message with this code. It is not sent again.
-    Refused(ReasonCode),
+    /// The client has refused a QoS 2 message with this code. It is not sent again. A session in
+    /// memory returns the message, if it is that of a shared subscription.
+    Refused(ReasonCode, Option<Box<Delivery>>),
     /// Add the subscriptions, then call `subscribed`.
     Subscribe(SubscribeRequest),
     /// Remove the subscriptions, then call `unsubscribed`.
@@ -74,6 +77,7 @@ pub struct Session {
     withholds_control_characters: bool,
     inbound: Inbound,
     outbound: Outbound,
+    refusable: Option<Box<Refusable>>,
     inbound_aliases: InboundAliases,
     outbound_aliases: Option<Box<OutboundAliases>>,
     client_packet_size_max: u32,
@@ -84,8 +88,13 @@ pub struct Session {
     /// all, and of those with QoS 2.
     in_flight_before: (u16, u16),
     /// The missed messages that the client has not been told of.
-    gap: Gap,
+    gap: Option<Box<Gap>>,
 }
+
+/// The QoS 2 messages of shared subscriptions that a session in memory has sent, by their numbers.
+/// Each stays until its PUBREC, which may refuse it.
+#[derive(Default, Debug)]
+struct Refusable(BTreeMap<u64, Delivery>);
 
 /// State of a persistent session from earlier connections.
 #[derive(Clone, Debug, Default)]
@@ -133,6 +142,7 @@ impl Session {
             withholds_control_characters: false,
             inbound: Inbound::new(limits.receive_maximum, unreleased_bytes_max, resumed.unreleased),
             outbound: Outbound::new(window, resumed.first_sequence, durable),
+            refusable: None,
             inbound_aliases: InboundAliases::default(),
             outbound_aliases: OutboundAliases::new(handshake.client_topic_alias_maximum),
             client_packet_size_max: handshake.client_packet_size_max,
@@ -140,7 +150,7 @@ impl Session {
             keep_alive: KeepAlive::new(handshake.keep_alive, now_ms),
             sent_before: resumed.sent_before,
             in_flight_before: (window_before, window_before),
-            gap: Gap::default(),
+            gap: None,
             limits,
         }
     }
@@ -158,6 +168,14 @@ impl Session {
     /// Decides whether messages with control characters are dropped instead of being sent.
     pub fn withhold_control_characters(&mut self, withholds: bool) {
         self.withholds_control_characters = withholds;
+    }
+
+    /// Lets QoS 2 messages without PUBREL take this many bytes, if that is above `queue_bytes_max`.
+    pub fn set_unreleased_room(&mut self, bytes: usize) {
+        if self.durable {
+            self.inbound
+                .set_unreleased_bytes_max(bytes.max(self.limits.queue_bytes_max));
+        }
     }
 
     /// The topic of a received PUBLISH, resolving its alias. Call it before `handle`.
@@ -396,10 +414,12 @@ impl Session {
             // A PUBREC with an error ends the delivery. [MQTT-4.3.3-4]
             Some((sequence, DeliveryStage::AwaitsPubRec)) if ack.reason_code as u8 >= 0x80 => {
                 self.outbound.refused(sequence);
-                return Ok(Some(Action::Refused(ack.reason_code)));
+                let shared = self.take_refusable(sequence).map(Box::new);
+                return Ok(Some(Action::Refused(ack.reason_code, shared)));
             }
             // The send quota is returned with PUBCOMP, not with PUBREC. [MQTT-4.9.0-2]
             Some((sequence, DeliveryStage::AwaitsPubRec)) => {
+                self.take_refusable(sequence);
                 self.outbound.store_pubrec(sequence);
                 return Ok(Some(Action::StorePubRec(sequence)));
             }
@@ -410,6 +430,10 @@ impl Session {
             _ => self.pubrel_for(ack.packet_id, ReasonCode::PacketIdentifierNotFound, out),
         }
         Ok(None)
+    }
+
+    fn take_refusable(&mut self, sequence: u64) -> Option<Delivery> {
+        self.refusable.as_mut()?.0.remove(&sequence)
     }
 
     fn pubrel_for(&mut self, packet_id: PacketId, reason_code: ReasonCode, out: &mut WriteQueue) {
@@ -488,6 +512,7 @@ impl Session {
     pub fn release_buffers(&mut self) {
         self.inbound.release_buffer();
         self.outbound.release_buffers();
+        self.refusable.take_if(|refusable| refusable.0.is_empty());
     }
 
     /// The number of the next delivery of a persistent session.
@@ -575,7 +600,7 @@ impl Session {
                 self.miss_new(1);
                 return DeliveryOutcome::QueueFull(dropped + 1);
             }
-            self.gap.drop_oldest();
+            self.miss_oldest(1);
             dropped += 1;
         }
         self.outbound.enqueue(delivery);
@@ -619,15 +644,22 @@ impl Session {
             delivery.publication.size(),
         );
         let outcome = self.deliver_now(delivery, now_ms, out);
-        self.gap.advance();
+        self.approach_gap(1);
         Some((outcome, qos, payload, size))
     }
 
     fn deliver_now(&mut self, delivery: Delivery, now_ms: u64, out: &mut WriteQueue) -> DeliveryOutcome {
         let sequence = self.outbound.next_sequence();
         let outcome = self.transmit(sequence, delivery.sending(), now_ms, out);
-        if outcome == DeliveryOutcome::Sent && delivery.qos == QoS::AtLeastOnce && delivery.share.is_some() {
-            self.outbound.remember_shared(sequence, delivery);
+        if outcome == DeliveryOutcome::Sent && delivery.share.is_some() {
+            if delivery.qos == QoS::AtLeastOnce {
+                self.outbound.remember_shared(sequence, delivery);
+            } else if delivery.qos == QoS::ExactlyOnce {
+                self.refusable
+                    .get_or_insert_default()
+                    .0
+                    .insert(sequence, delivery);
+            }
         }
         outcome
     }
@@ -650,7 +682,7 @@ impl Session {
             return DeliveryOutcome::Withheld;
         }
         let is_announced = packet_id.is_some()
-            && self.gap.is_next()
+            && self.is_at_gap()
             && self.announce_gap(delivery, packet_id, repeated, now_ms, out);
         if !is_announced && !self.encode(delivery, packet_id, repeated, now_ms, out) {
             return DeliveryOutcome::TooLarge;

@@ -1,12 +1,15 @@
 //! A back end sends absent displays more files than the smallest disk holds. Files may be refused,
 //! but each one that was acknowledged must arrive. The simulation itself fails if a node stops, is
 //! killed, or does not start.
+//!
+//! Once the displays are full, they are sent posters, which a connected client takes too. A display
+//! may miss a poster, but only if a later message says so.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::ReasonCode;
 use tokio::task::JoinHandle;
@@ -20,6 +23,10 @@ const FILE_BYTES: usize = 96 << 10;
 const REFUSALS_MAX: u64 = 2 * DISPLAYS;
 /// Time limit for all files, which may take slow lines.
 const SENDS_FOR: Duration = Duration::from_secs(300);
+const POSTERS: u64 = 6;
+/// The numbers of posters begin here, and that of a display's last message is the highest.
+const FIRST_POSTER: u64 = 1 << 32;
+const LAST: u64 = u64::MAX;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 
 /// A running flood.
@@ -34,6 +41,39 @@ pub struct Flood {
 struct Sent {
     acknowledged: BTreeSet<u64>,
     is_refused: bool,
+    /// The files and posters without an answer. Each may have been stored, missed or refused.
+    unanswered: u64,
+}
+
+impl Sent {
+    /// Sends a file or a poster. Returns false if it was refused. An error ends the connection.
+    async fn send(&mut self, client: &mut Client, topic: &str, number: u64) -> Result<bool> {
+        let mut payload = vec![0; FILE_BYTES];
+        payload[..8].copy_from_slice(&number.to_be_bytes());
+        match client.publish(Message::new(topic, payload).qos(1)).await {
+            Ok(ReasonCode::Success) => Ok(self.acknowledged.insert(number)),
+            Ok(ReasonCode::QuotaExceeded) => Ok(false),
+            other => {
+                self.unanswered += 1;
+                bail!("{other:?}")
+            }
+        }
+    }
+
+    /// Checks what a display has got: each message by its number, with the gap that it announced.
+    fn judge(&self, display: u64, received: &BTreeMap<u64, u64>) -> Result<()> {
+        let mut files = self.acknowledged.range(..FIRST_POSTER);
+        let lacking = files.find(|file| *file % DISPLAYS == display && !received.contains_key(file));
+        ensure!(lacking.is_none(), "display {display} lacks file {lacking:?}");
+        let posters = self.acknowledged.range(FIRST_POSTER..);
+        let missed = posters.filter(|poster| !received.contains_key(poster)).count() as u64;
+        let announced: u64 = received.values().sum();
+        ensure!(
+            (missed..=missed + self.unanswered).contains(&announced),
+            "display {display} has missed {missed} posters, and was told of {announced}"
+        );
+        Ok(())
+    }
 }
 
 impl Flood {
@@ -42,6 +82,7 @@ impl Flood {
         for display in 0..DISPLAYS {
             let mut client = connect_at_last(world.any_node(), options(name, display)).await?;
             client.subscribe(&topic(name, display), 1).await?;
+            client.subscribe(&topic(name, "all"), 1).await?;
             client.disconnect().await?;
         }
         Ok(Self {
@@ -58,7 +99,7 @@ impl Flood {
             self.sent = sending.await?;
         }
         ensure!(self.sent.is_refused, "the flood was never refused");
-        Ok((self.sent.acknowledged.len() * FILE_BYTES) as u64)
+        Ok((self.sent.acknowledged.range(..FIRST_POSTER).count() * FILE_BYTES) as u64)
     }
 
     /// Lets the displays fetch their files.
@@ -67,20 +108,36 @@ impl Flood {
         self.world
             .note(format_args!("{} MiB of files were acknowledged", bytes >> 20));
         for display in 0..DISPLAYS {
-            let files = self.sent.acknowledged.iter().copied();
-            let mut missing: BTreeSet<u64> = files.filter(|file| file % DISPLAYS == display).collect();
-            let options = options(self.name, display).receive_maximum(2);
-            let mut client = connect_at_last(self.world.any_node(), options).await?;
-            while let Some(file) = missing.first().copied() {
-                let message = client.receive().await;
-                let message = message.with_context(|| format!("display {display} lacks file {file}"))?;
-                missing.remove(&u64::from_be_bytes(
-                    message.publication.payload()[..8].try_into()?,
-                ));
-            }
-            client.disconnect().await?;
+            let received = self.fetch(display).await;
+            self.sent
+                .judge(display, &received.with_context(|| format!("display {display}"))?)?;
         }
         Ok(())
+    }
+
+    /// Receives a display's messages, up to one that it sends itself.
+    async fn fetch(&self, display: u64) -> Result<BTreeMap<u64, u64>> {
+        let options = options(self.name, display).receive_maximum(2);
+        let mut client = connect_at_last(self.world.any_node(), options).await?;
+        let last = || Message::new(&topic(self.name, display), LAST.to_be_bytes()).qos(1);
+        let mut received = BTreeMap::new();
+        let mut is_last_sent = false;
+        let deadline = Instant::now() + SENDS_FOR;
+        while !received.contains_key(&LAST) {
+            ensure!(Instant::now() < deadline, "its last message is not taken");
+            // A full cluster takes the last message only when some files are gone.
+            is_last_sent = is_last_sent || client.publish(last()).await? == ReasonCode::Success;
+            for message in client.receive_all().await? {
+                let publication = message.publication;
+                let properties = publication.properties().user_properties;
+                let notice = properties.iter().find(|(name, _)| name == "missed-messages");
+                let missed = notice.map_or(Ok(0), |(_, count)| count.parse())?;
+                received.insert(u64::from_be_bytes(publication.payload()[..8].try_into()?), missed);
+            }
+            sleep(RECONNECT_PAUSE).await;
+        }
+        client.disconnect().await?;
+        Ok(received)
     }
 }
 
@@ -97,25 +154,38 @@ async fn send(world: Arc<World>, name: u64) -> Sent {
             continue;
         };
         file += 1;
-        let mut payload = vec![0; FILE_BYTES];
-        payload[..8].copy_from_slice(&u64::to_be_bytes(file));
-        match client
-            .publish(Message::new(&topic(name, file % DISPLAYS), payload).qos(1))
-            .await
-        {
-            Ok(ReasonCode::Success) => {
-                sent.acknowledged.insert(file);
-                refusals = 0;
-            }
-            Ok(ReasonCode::QuotaExceeded) => refusals += 1,
-            _ => back_end = None,
+        match sent.send(client, &topic(name, file % DISPLAYS), file).await {
+            Ok(true) => refusals = 0,
+            Ok(false) => refusals += 1,
+            Err(_) => back_end = None,
         }
     }
     sent.is_refused = refusals == REFUSALS_MAX;
+    if let Some(back_end) = &mut back_end
+        && let Err(error) = send_posters(&world, name, back_end, &mut sent).await
+    {
+        world.note(format_args!("not all posters were sent: {error}"));
+    }
     sent
 }
 
-fn topic(name: u64, display: u64) -> String {
+async fn send_posters(world: &World, name: u64, back_end: &mut Client, sent: &mut Sent) -> Result<()> {
+    let topic = topic(name, "all");
+    for poster in 0..POSTERS {
+        // It is on the back end's node or on another, and its session is in any shard or in none.
+        let options =
+            ConnectOptions::v5(format!("monitor {name} {poster}")).session_expiry(poster as u32 % 2);
+        let (mut monitor, _) = connect(world.any_node(), options).await?;
+        monitor.subscribe(&topic, 1).await?;
+        if sent.send(back_end, &topic, FIRST_POSTER + poster).await? {
+            monitor.receive().await?;
+        }
+        monitor.disconnect().await?;
+    }
+    Ok(())
+}
+
+fn topic(name: u64, display: impl std::fmt::Display) -> String {
     format!("displays/{name}/{display}")
 }
 

@@ -413,7 +413,7 @@ impl<S: Stream> Connection<S> {
             .note(client.id(), used, client.steady * 1000);
         client.write_last_packet(&end);
         self.delivering.acknowledge_finished(client);
-        self.attachment.sent_before = Some(client.session.next_sequence());
+        self.attachment.sent_before = Some(self.delivering.sent_before(client));
         let shared_messages = self.take_shared(&end, left_over).await;
         // The client may reconnect at once, and to another node. Commit the end of this connection
         // before the last packet, so that its will and acknowledgements are settled by then. On a

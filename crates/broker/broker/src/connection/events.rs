@@ -60,6 +60,13 @@ impl<S: Stream> Connection<S> {
                 .put_back(begun.into_iter().chain(waiting));
         } else {
             drop(waiting);
+            // A persistent session gets these messages from its queue.
+            if count < count_max
+                && let missed @ 1.. = self.client.handle.mailbox.take_missed()
+                && !self.client.session.is_durable()
+            {
+                self.client.session.miss_new(missed.into());
+            }
         }
         self.events = events;
         if let Some(end) = failure

@@ -10,7 +10,7 @@ mod batch;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::task::Waker;
 
 use bytestring::ByteString;
@@ -248,6 +248,8 @@ pub(crate) struct Mailbox {
     is_behind: AtomicBool,
     /// Bytes of the messages in the connection's session, as of its last turn.
     session_bytes: AtomicUsize,
+    /// Messages above QoS 0 that found no room here, until the session takes their number.
+    missed: AtomicU32,
     inner: Mutex<MailboxState>,
 }
 
@@ -274,6 +276,7 @@ impl Mailbox {
             caused_shortage: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
             session_bytes: AtomicUsize::new(0),
+            missed: AtomicU32::new(0),
             inner: Mutex::new(MailboxState {
                 events: Vec::new(),
                 bytes: EventBytes::default(),
@@ -299,6 +302,11 @@ impl Mailbox {
         let mut inner = self.inner.lock();
         let is_counted = inner.is_slow() || batch.has_large();
         if !self.has_room(&inner, batch.bytes, batch.qos.min(grant.qos), is_counted) {
+            let missed = batch
+                .messages
+                .iter()
+                .filter(|one| one.qos.min(grant.qos) > QoS::AtMostOnce);
+            self.missed.fetch_add(missed.count() as u32, Relaxed);
             return false;
         }
         let batch = Arc::clone(if is_counted {
@@ -354,6 +362,15 @@ impl Mailbox {
     /// Returns a new, empty reservation in the queue memory of the client's tenant.
     pub(crate) fn memory(&self) -> QueueReservation {
         self.inner.lock().reservation.another()
+    }
+
+    /// Takes the number of messages above QoS 0 that were dropped here.
+    #[inline]
+    pub(crate) fn take_missed(&self) -> u32 {
+        if self.missed.load(Relaxed) == 0 {
+            return 0;
+        }
+        self.missed.swap(0, Relaxed)
     }
 
     pub(crate) fn is_behind(&self) -> bool {

@@ -120,7 +120,7 @@ impl Route {
     /// Whether a client on this node gets a publisher's messages above QoS 0 without a shard.
     pub(crate) fn has_live_taker(&self, publisher: &str) -> bool {
         let mut live = self.subscribers.iter().filter(|subscriber| subscriber.is_live());
-        live.any(|subscriber| subscriber.granted(publisher).is_some())
+        self.is_live && live.any(|subscriber| subscriber.granted(publisher).is_some())
     }
 
     /// Whether a message above QoS 0 goes only to the queues of persistent sessions.
@@ -196,7 +196,6 @@ impl Router {
             }
         }
         route.is_partial |= route.is_paused_for_growth();
-        route.is_live = route.subscribers.iter().any(Subscriber::is_live);
         route
     }
 
@@ -242,6 +241,7 @@ impl Router {
         if filters > 1 {
             merge_overlapping(&mut route.subscribers);
         }
+        route.is_live = route.subscribers.iter().any(Subscriber::is_live);
         route
     }
 

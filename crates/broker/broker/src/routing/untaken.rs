@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use cluster::proto::returned::Receivers;
 use cluster::proto::{Append, IfUntaken, ShardResponse, shard_command::Command, shard_response::Response};
-use cluster::{NodeId, RoundRole, ShardId};
+use cluster::{NodeId, RoundRole, ShardId, fault};
 use futures_util::future::join_all;
 use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
@@ -175,6 +175,7 @@ pub(crate) async fn settle<T>(
         if fate.uptake.lacks_room() {
             continue;
         }
+        fault!(dispatcher.cluster.faults(), hides_gaps => continue);
         for (shard, append) in settled.returned {
             skips.entry(shard).or_default().push(skip(append));
         }

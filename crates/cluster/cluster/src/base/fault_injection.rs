@@ -42,6 +42,8 @@ macro_rules! flags {
 flags! {
     /// Nothing is refused or slowed down for lack of room.
     ignores_room,
+    /// A message that a shard has given back is acknowledged without a gap for its receivers.
+    hides_gaps,
     /// The log keeps the size for the whole disk, whatever other files leave of it.
     keeps_log_surplus,
     /// SUBACK does not wait until the other nodes have applied the subscription's route.

@@ -14,33 +14,41 @@ pub const MISSED_PROPERTY: &str = "missed-messages";
 pub(super) struct Gap {
     missed: u64,
     /// The messages in a queue in memory that come before the gap. Several gaps count as the last.
-    before: u32,
-}
-
-impl Gap {
-    /// Whether the next message follows a gap.
-    #[inline]
-    pub(super) fn is_next(&self) -> bool {
-        self.missed > 0 && self.before == 0
-    }
-
-    /// Records that the first queued message has left the queue.
-    pub(super) fn advance(&mut self) {
-        self.before = self.before.saturating_sub(1);
-    }
-
-    /// Records that the first queued message was dropped.
-    pub(super) fn drop_oldest(&mut self) {
-        self.missed += 1;
-        self.advance();
-    }
+    before: u64,
 }
 
 impl Session {
+    /// Whether the next message follows a gap.
+    #[inline]
+    pub(super) fn is_at_gap(&self) -> bool {
+        self.gap.as_ref().is_some_and(|gap| gap.before == 0)
+    }
+
+    /// Records that these many messages have left the front of the queue in memory.
+    pub(super) fn approach_gap(&mut self, messages: u64) {
+        if let Some(gap) = &mut self.gap {
+            gap.before = gap.before.saturating_sub(messages);
+        }
+    }
+
+    fn widen_gap(&mut self, messages: u64) {
+        if messages > 0 {
+            self.gap.get_or_insert_default().missed += messages;
+        }
+    }
+
     /// Records that a session in memory misses new messages, behind those that it has queued.
     pub fn miss_new(&mut self, messages: u64) {
-        self.gap.missed += messages;
-        self.gap.before = u32::try_from(self.queued().0).unwrap_or(u32::MAX);
+        self.widen_gap(messages);
+        if let Some(gap) = &mut self.gap {
+            gap.before = self.outbound.queued().0 as u64;
+        }
+    }
+
+    /// Records that a session in memory has lost its oldest queued messages.
+    pub fn miss_oldest(&mut self, messages: u64) {
+        self.widen_gap(messages);
+        self.approach_gap(messages);
     }
 
     /// Records the gap before the next delivery of a persistent session. Each missed message has
@@ -48,7 +56,7 @@ impl Session {
     /// are not missing.
     pub fn miss_before(&mut self, sequence: u64, messages: u64) {
         let unsent = sequence.checked_sub(self.next_sequence());
-        self.gap.missed += unsent.map_or(messages, |unsent| messages.min(unsent));
+        self.widen_gap(unsent.map_or(messages, |unsent| messages.min(unsent)));
     }
 
     /// Writes a PUBLISH that announces the gap. Returns false if the client takes no properties, or
@@ -62,21 +70,20 @@ impl Session {
         now_ms: u64,
         out: &mut WriteQueue,
     ) -> bool {
-        if self.version != ProtocolVersion::V5 {
-            self.gap.missed = 0;
+        let (Some(gap), ProtocolVersion::V5) = (self.gap.take(), self.version) else {
             return false;
-        }
+        };
         let plain = delivery.publication;
         let mut properties = plain.properties();
-        let notice = (MISSED_PROPERTY.into(), self.gap.missed.to_string().into());
+        let notice = (MISSED_PROPERTY.into(), gap.missed.to_string().into());
         properties.user_properties.push(notice);
         let announcing = DeliveryRef {
             publication: &Publication::from_parts(plain.topic().clone(), &properties, plain.payload()),
             ..delivery
         };
         let is_sent = self.encode(announcing, packet_id, repeated, now_ms, out);
-        if is_sent {
-            self.gap.missed = 0;
+        if !is_sent {
+            self.gap = Some(gap);
         }
         is_sent
     }

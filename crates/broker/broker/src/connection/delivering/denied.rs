@@ -73,6 +73,16 @@ impl Delivering {
         self.work.held.is_some()
     }
 
+    /// The number below which deliveries may have been sent. Held ones that count as sent would be
+    /// delivered even after their expiry.
+    pub(crate) fn sent_before(&self, client: &Client) -> u64 {
+        let next = client.session.next_sequence();
+        match self.work.held.as_ref().and_then(|held| held.first()) {
+            Some(first) if !client.session.has_in_flight(first..u64::MAX) => first.min(next),
+            _ => next,
+        }
+    }
+
     /// Reads the queue again from the first held message.
     pub(crate) fn recheck_held(&mut self) {
         if let Some(held) = &mut self.work.held

@@ -55,6 +55,7 @@ pub(crate) fn shed(client: &mut Client, [kept_qos_0, kept_acknowledged]: Waiting
     }
     metrics.lost(Loss::Congested, client.id(), lost_qos_0);
     metrics.lost(Loss::QueueFull, client.id(), lost_acknowledged);
+    client.session.miss_oldest(lost_acknowledged);
     hand_over(&client.node, shared);
 }
 

@@ -78,6 +78,14 @@ impl Publishing {
         for proposal in proposals {
             self.work.batches_under_way += 1;
             self.work.congested |= handle.shards().is_congested(proposal.shard);
+            // With one batch at a time, no message passes an earlier one that is given back.
+            self.work.congested |= self.work.withheld.is_some()
+                && handle
+                    .node
+                    .cluster
+                    .room()
+                    .verdict()
+                    .has_full_queue(proposal.shard);
             let mailbox = Arc::clone(&handle.mailbox);
             let dispatcher = Arc::clone(&handle.node.dispatcher);
             let (shard, acks) = (proposal.shard, proposal.acks);

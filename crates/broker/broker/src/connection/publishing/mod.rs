@@ -84,7 +84,7 @@ struct Work {
     deliveries: u32,
     /// PUBRELs that are being stored.
     releases_under_way: u32,
-    /// Whether a destination of the last batches is behind.
+    /// Whether a destination of the last batches is behind, or may make a message wait for room.
     congested: bool,
     /// Whether the last lock was refused, so that the next retained messages go to their leader.
     is_contested: bool,
@@ -203,9 +203,13 @@ impl Publishing {
     /// Whether reading pauses because messages are pending, or their destinations are behind.
     pub(super) fn pauses_reads(&self) -> bool {
         !self.work.pending.is_empty() && !self.gathers_batch()
-            || self.work.congested && self.work.batches_under_way > 0
+            || self.awaits_congested()
             || self.fills_entries()
             || self.withholds_too_much()
+    }
+
+    fn awaits_congested(&self) -> bool {
+        self.work.congested && self.work.batches_under_way > 0
     }
 
     /// Whether the unanswered messages fill an entry of each shard. Further ones wait in the

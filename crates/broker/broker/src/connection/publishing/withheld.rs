@@ -178,6 +178,7 @@ impl Publishing {
         }
         let mut any = false;
         while !operation.is_running()
+            && !self.awaits_congested()
             && let Some(publish) = self.next_withheld(client)?
         {
             self.admit(client, operation, publish)?;

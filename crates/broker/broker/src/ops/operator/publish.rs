@@ -120,6 +120,7 @@ pub enum Outcome {
     /// The message is invalid, not allowed or beyond a limit, and was not published.
     Refused(String),
     /// No queue has room for the message, and all its receivers are absent. Only a consumer gets it.
+    /// A bridge gets it whenever no receiver has room.
     OnlyAbsent(String),
     /// The message is its topic's retained value, but no queue has room for it. Only a consumer gets it.
     OnlyRetained {
