@@ -6025,6 +6025,9 @@ pub struct QueueRecord {
     pub overdraft_messages: u64,
     #[prost(uint64, tag = "12")]
     pub overdraft_bytes: u64,
+    /// The sequence number at which an unfinished search for expired messages continues. 0: none.
+    #[prost(uint64, tag = "13")]
+    pub sweep_from: u64,
 }
 /// The timing of a session's `waiting` receipts, while it has tracked deliveries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

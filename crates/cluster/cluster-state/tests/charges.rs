@@ -31,12 +31,14 @@ use crate::timers::{terms, timer};
 const ITEMS: u64 = 200;
 /// The pace expects each charged byte on the disk twice: in the log, and in a checkpoint.
 const DISK_COPIES: u64 = 2;
-/// The part of a message that is not charged: its envelope, and its place in a queue.
+/// The part of a message that routing charges: its envelope, and its place in a queue.
 const ENVELOPE: Size = Size::new(100, 400);
 /// The memory of a session with a small will. It counts as a part of its connection.
 const SESSION_MEMORY: Size = Size::new(0, 3000);
 /// The largest will that has no charge of its own.
 const SMALL_WILL_BYTES: usize = 1024;
+/// A user name that is a token.
+const USER_BYTES: usize = 3000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Class {
@@ -119,23 +121,27 @@ const SAMPLES: [(&str, MakeSample); 13] = [
 
 fn connect_with_will(input: &Input, will_bytes: usize) -> ForShard {
     ForShard::Connect(Connect {
-        user: "u".repeat(64),
+        user: "u".repeat(USER_BYTES),
         will: Some(will_with_author(&"w".repeat(will_bytes), 0)),
         presence: Some(Box::new(Presence::default())),
         ..persistent(&format!("{}{}", input.number, input.client))
     })
 }
 
-fn connection_cost() -> Size {
-    Size::new(Item::Session.cost(2 * SMALL_WILL_BYTES).disk_bytes, 0) + SESSION_MEMORY
+fn connection_cost(input: &Input) -> Size {
+    let name_bytes = format!("{}{}", input.number, input.client).len() + USER_BYTES;
+    Size::new(
+        Item::Session.cost(2 * name_bytes + SMALL_WILL_BYTES).disk_bytes,
+        0,
+    ) + SESSION_MEMORY
 }
 
 fn connection(input: &Input) -> Sample {
-    Sample::of_shard(connect_with_will(input, SMALL_WILL_BYTES), connection_cost())
+    Sample::of_shard(connect_with_will(input, SMALL_WILL_BYTES), connection_cost(input))
 }
 
 fn large_will(input: &Input) -> Sample {
-    let charged = connection_cost() + Item::Session.cost(20_000);
+    let charged = connection_cost(input) + Item::Session.cost(20_000);
     Sample::of_shard(connect_with_will(input, 20_000), charged)
 }
 

@@ -40,6 +40,9 @@ use crate::routing::untaken::{Forwarded, Keeper};
 /// The maximum number of routes that one publisher caches.
 const ROUTES_MAX: u32 = 1024;
 
+/// The size of a command in the log, without its message and the publisher's client id.
+const ENVELOPE_BYTES: usize = 100;
+
 /// Messages for shards and other nodes that are ready to be sent.
 #[derive(Debug)]
 pub(crate) struct Outgoing<T> {
@@ -396,7 +399,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
                 proposals.push(Proposal::new(shard));
                 proposals.len() - 1
             });
-        self.stored_bytes += pending.message.uncharged_bytes();
+        self.stored_bytes += pending.message.uncharged_bytes() + ENVELOPE_BYTES + self.client.len();
         let proposal = &mut proposals[place];
         let command = command(proposal.commands.last_mut());
         proposal.commands.extend(command);
@@ -751,7 +754,7 @@ mod tests {
         let charged_bytes = |message| {
             let mut publisher = Publisher::<()>::new("app".into());
             publisher.publish(&node.dispatcher, (message, route.clone()), (), None);
-            publisher.stored_bytes
+            publisher.stored_bytes - ENVELOPE_BYTES - "app".len()
         };
         let mut command = from_stored(&message("app", "door", "open", 1).publication.unwrap()).unwrap();
         assert_eq!(charged_bytes(command.clone()), command.publication.size());

@@ -340,7 +340,11 @@ impl ShardState {
             std::mem::take(&mut record.subscription_ids),
         );
         session.queue.restore_shortage(&record);
-        session.sweep = Sweep::restore(&record);
+        session.sweep = Sweep {
+            due_ms: record.sweep_at_ms,
+            last_ms: record.swept_at_ms,
+            from: record.sweep_from,
+        };
         self.deadlines.set(session.sweep.due_ms, Due::Sweep, client);
         session.waiting = record.waiting.map(Box::new);
         self.deadlines.set(session.waiting_due_ms(), Due::Waiting, client);

@@ -93,28 +93,6 @@ pub(crate) struct Sweep {
     pub(crate) from: u64,
 }
 
-/// Added to `Sweep::from` in `QueueRecord::swept_at_ms`. No clock reaches it.
-const UNFINISHED_SWEEP: u64 = 1 << 62;
-
-impl Sweep {
-    pub(crate) fn restore(record: &QueueRecord) -> Self {
-        let from = record.swept_at_ms.saturating_sub(UNFINISHED_SWEEP);
-        Self {
-            due_ms: record.sweep_at_ms,
-            last_ms: if from == 0 { record.swept_at_ms } else { 0 },
-            from,
-        }
-    }
-
-    fn encode(self) -> u64 {
-        if self.from == 0 {
-            self.last_ms
-        } else {
-            UNFINISHED_SWEEP + self.from
-        }
-    }
-}
-
 #[derive(Default, Debug)]
 pub(crate) struct StoredSession {
     /// The current or last connection.
@@ -267,7 +245,8 @@ impl StoredSession {
             next_sequence: self.queue.next_sequence(),
             sent_before: self.queue.sent_before(),
             sweep_at_ms: self.sweep.due_ms,
-            swept_at_ms: self.sweep.encode(),
+            swept_at_ms: self.sweep.last_ms,
+            sweep_from: self.sweep.from,
             inbound: self.inbound.iter().map(inbound).collect(),
             subscription_ids: self.queue.encode_sets(),
             retained: self.cursors(),

@@ -185,6 +185,7 @@ impl Shards {
             .machine
             .read(|state| bodies.retain(|body| !state.has_body(&body.digest)));
         if !bodies.is_empty() {
+            self.charge_bodies(bodies.iter().filter_map(|body| body.publication.as_ref()));
             // After a failure, the commands that name the messages are rejected, and are proposed
             // again with the messages.
             let _ = self
@@ -195,6 +196,13 @@ impl Shards {
                 .await;
         }
         call_response::Body::Done(Empty {})
+    }
+
+    /// Charges the pace for new messages. The entrance cannot know which ones a shard has already.
+    #[expect(clippy::disallowed_methods, reason = "it completes the entrance's charge")]
+    fn charge_bodies<'a>(&self, bodies: impl Iterator<Item = &'a cluster_proto::Publication>) {
+        let bytes: usize = bodies.map(prost::Message::encoded_len).sum();
+        self.room.charge(cluster_proto::Size::new(bytes as u64, 0));
     }
 
     /// The messages that this node's replica lacks, or `None` if there is no replica here.
@@ -216,9 +224,9 @@ impl Shards {
         request: &mut Request,
         bodies: Vec<&NamedBody>,
     ) -> Result<(), ProposeError> {
-        let keep = bodies
-            .iter()
-            .map(|body| command(Command::KeepBody(body.to_proto())));
+        let keep = Vec::from_iter(bodies.iter().map(|body| body.to_proto()));
+        self.charge_bodies(keep.iter().filter_map(|body| body.publication.as_ref()));
+        let keep = keep.into_iter().map(Command::KeepBody).map(command);
         let open = request.commands.iter().zip(&request.responses);
         let open = open
             .filter(|(_, response)| response.is_none())

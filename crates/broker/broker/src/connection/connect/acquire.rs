@@ -396,9 +396,10 @@ impl<S: Stream> PendingConnection<'_, S> {
             }
             if reserved.is_none() {
                 let is_persistent = handshake.session_expiry_interval > 0;
+                let name_bytes = connect.client.len() + connect.access.user().map_or(0, str::len);
                 reserved = Some(
                     self.node
-                        .admit_session(connect.access.tenant.as_deref(), is_persistent)
+                        .admit_session(connect.access.tenant.as_deref(), is_persistent, name_bytes)
                         .await,
                 );
             }

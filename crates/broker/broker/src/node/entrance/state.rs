@@ -55,16 +55,18 @@ impl Node {
     }
 
     /// Checks whether a new session may be created. If not, the client can only resume one.
+    /// `name_bytes` is the length of its client id and user name.
     pub(crate) async fn admit_session<'a>(
         &'a self,
         tenant: Option<&'a Tenant>,
         is_persistent: bool,
+        name_bytes: usize,
     ) -> Result<PendingSession<'a>, Rejected> {
         let quota = &self.entrance.sessions;
         let sessions_max = self.cluster_limits().sessions_max;
         quota.count(&self.cluster, sessions_max, tenant).await;
-        // Every CONNECT is logged. This covers its names and a small will; a large one has been charged.
-        let logged = Item::Session.cost(2 * SMALL_WILL_BYTES).disk_bytes;
+        // Every CONNECT is logged, and its names once more with a will. A large will has been charged.
+        let logged = Item::Session.cost(2 * name_bytes + SMALL_WILL_BYTES).disk_bytes;
         self.cluster.room().charge(Size::new(logged, 0));
         let short = if is_persistent { self.refuses_state() } else { None };
         quota.ask(&self.cluster, sessions_max, tenant, short)
