@@ -33,6 +33,8 @@ const ENDED_AT_ONCE: usize = 64;
 
 /// The amount that a session takes of a limit.
 type Weight = fn(&ForgottenSession) -> u64;
+/// The part of a measured amount that a quota limits.
+type Usage = fn(Amount) -> u64;
 
 pub(crate) struct ForgottenSessions<'a> {
     pub(crate) local: &'a LocalNode,
@@ -124,7 +126,7 @@ impl ForgottenSessions<'_> {
         } else {
             (observer.tenant_quota(tenant), "tenants.sessions_max")
         };
-        let quotas: [(_, _, _, Weight, fn(Amount) -> u64); _] = [
+        let quotas: [(_, _, _, Weight, Usage); _] = [
             (
                 count_key,
                 max.count,
