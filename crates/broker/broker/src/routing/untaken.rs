@@ -24,13 +24,13 @@ use crate::routing::router::Route;
 /// The party that has a message if no queue takes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Keeper {
-    /// Its publisher, which is refused.
+    /// The publisher keeps the message, because it is refused.
     Publisher,
     /// Another receiver: a connected client or a stream.
     Receiver,
     /// The store of retained messages.
     Retained,
-    /// Nobody. It comes from an outbox, and was acknowledged earlier.
+    /// Nobody keeps the message: it comes from an outbox and was acknowledged earlier.
     Nobody,
 }
 

@@ -100,7 +100,7 @@ pub enum RouteTarget {
 /// The totals of all routes and members of shared subscriptions.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteTotals {
-    /// Their number.
+    /// The number of routes.
     pub count: u64,
     /// The length of their filters and client ids, including those that are hidden.
     pub bytes: u64,

@@ -127,7 +127,7 @@ impl Import {
                         have none. Set `limits.connections_max` if needed";
             self.findings.note(&file, "max_connections", text);
         }
-        // With `when_full`, a queue does not outgrow the default.
+        // Setting `when_full` caps queues at the default, so state the unlimited size.
         if self.limits.has_unlimited_messages && self.output.section("queues").get("when_full").is_some() {
             self.output.number("queues", "messages_max", u64::MAX);
         }

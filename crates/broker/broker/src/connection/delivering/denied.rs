@@ -146,7 +146,7 @@ impl Delivering {
         true
     }
 
-    /// At the end of the queue: tells the shard if no message is held any more.
+    /// Tells the shard when a check has reached the end of the queue and holds no message.
     pub(super) fn finish_check(&mut self, client: &Client, subscriptions: &mut Subscriptions, end: u64) {
         // Parked messages are not checked yet.
         if self.follows_waiting(true, "") {

@@ -78,7 +78,7 @@ impl Publishing {
         for proposal in proposals {
             self.work.batches_under_way += 1;
             self.work.congested |= handle.shards().is_congested(proposal.shard);
-            // With one batch at a time, no message passes an earlier one that is given back.
+            // Send one batch at a time, so that no message passes one that is given back.
             self.work.congested |= self.work.withheld.is_some()
                 && handle
                     .node

@@ -35,7 +35,7 @@ pub(super) struct StoredSubscription {
 /// The subscriptions that were suspended at the resume, as far as they add to the queue.
 #[derive(Default)]
 pub(super) struct Suspension {
-    /// Their names. Some may have been allowed or removed since.
+    /// The names of the suspended subscriptions. Some may have been allowed or removed since.
     names: FilterTree<Vec<ByteString>>,
     /// The time since which earlier connections have held back their messages.
     denied_since_ms: Option<u64>,
