@@ -92,7 +92,7 @@ fn answer(session: &mut Session, action: Action, now_ms: u64, out: &mut WriteQue
         }
         Action::Release(packet_id) => session.released(packet_id, out),
         Action::StorePubRec(sequence) => session.pubrec_stored(sequence, out),
-        Action::Refused(_) => {}
+        Action::Refused(..) => {}
         Action::Subscribe(request) => {
             session.subscribed(
                 request.packets[0].0,
