@@ -89,22 +89,30 @@ async fn the_largest_will_fits_into_connect() -> Result<()> {
 async fn a_burst_of_large_qos_2_messages_completes_although_its_pubrels_come_last() -> Result<()> {
     let broker = with_config("")?;
     let mut archive = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("archive")).await?;
-    archive.subscribe("files", 0).await?;
+    archive.subscribe("files", 1).await?;
     let mut gateway = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("gateway").persistent()).await?;
     let mut ids = Vec::new();
-    for _ in 0..12 {
+    let mut expect_file = async |number: u8| {
+        let file = archive.receive().await?.publication;
+        ensure!((file.payload_slice()[0], file.payload_len()) == (number, 8 << 20));
+        Ok(())
+    };
+    for number in 0..12 {
         let id = gateway
-            .send_publish(Message::new("files", vec![0; 8 << 20]).qos(2))
+            .send_publish(Message::new("files", vec![number; 8 << 20]).qos(2))
             .await?;
         let id = id.expect("it has QoS 2");
         let code = gateway.expect_pubrec(id).await?.reason_code;
         ensure!(!code.is_error(), "{code:?} after {} messages", ids.len());
         ids.push(id);
+        // Together, they would exceed the queue of the archive's clean session.
+        if number > 0 {
+            expect_file(number - 1).await?;
+        }
     }
     for id in ids {
         gateway.send_pubrel(id).await?;
         gateway.expect_pubcomp(id).await?;
-        ensure!(archive.receive().await?.publication.payload_len() == 8 << 20);
     }
-    Ok(())
+    expect_file(11).await
 }

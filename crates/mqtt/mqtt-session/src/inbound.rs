@@ -252,6 +252,12 @@ impl Inbound {
         unreleased.is_some_and(|unreleased| !unreleased.is_received)
     }
 
+    /// The bytes of the QoS 2 messages without PUBREL. `None`: some are from an earlier connection.
+    pub(crate) fn unreleased_bytes(&self) -> Option<usize> {
+        let has_earlier = self.earlier.as_ref().is_some_and(|ids| !ids.0.is_empty());
+        (!has_earlier).then_some(self.unreleased_bytes)
+    }
+
     pub(crate) fn release(&mut self, packet_id: PacketId) -> bool {
         self.forget(packet_id) || self.earlier.as_mut().is_some_and(|ids| ids.0.remove(&packet_id))
     }

@@ -352,6 +352,12 @@ impl Session {
         self.inbound.is_unreleased(packet_id)
     }
 
+    /// The bytes of the client's QoS 2 messages without PUBREL. `None`: some are from an earlier
+    /// connection, so their size and order are not known.
+    pub fn unreleased_bytes(&self) -> Option<usize> {
+        self.inbound.unreleased_bytes()
+    }
+
     /// Whether a QoS 2 message from the client has no PUBREC yet.
     pub fn awaits_pubrec(&self, packet_id: PacketId) -> bool {
         self.inbound.is_pending(packet_id)

@@ -15,7 +15,7 @@ use mqtt_session::ProtocolError;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::order::{inbound_command, outbox_number, release_command};
+use super::order::{UNRELEASED_BYTES_MAX, inbound_command, outbox_number, release_command};
 use super::{PendingPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
@@ -227,10 +227,14 @@ impl Publishing {
 
     /// Keeps a QoS 2 message in the publisher's shard until its PUBREL: the same shard then sends
     /// it on, once.
-    pub(super) fn store_unreleased(&mut self, handle: &SessionHandle, publish: &PendingPublish) {
+    pub(super) fn store_unreleased(&mut self, client: &Client, publish: &PendingPublish) {
         let Some(packet_id) = publish.packet_id else {
             return;
         };
+        if client.session.unreleased_bytes() > Some(UNRELEASED_BYTES_MAX) {
+            self.release_early(client);
+        }
+        let handle = &client.handle;
         let topic = publish.message.publication.topic();
         self.order.note_unreleased(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);

@@ -359,7 +359,7 @@ impl Publishing {
         }
         self.order.place(&client.handle, &mut publish);
         if publish.awaits_pubrel && !publish.follows_qos_0 && self.work.pending.is_empty() {
-            self.store_unreleased(&client.handle, &publish);
+            self.store_unreleased(client, &publish);
             return Ok(());
         }
         let waits = !publish.is_plain() || self.is_publishing() || self.follows_qos_2(&publish.message);

@@ -5,7 +5,7 @@
 //!
 //! A persistent session's QoS 2 message stays *unreleased* in its shard until PUBREL *releases* it
 //! into the shard's *outbox*. It is released early if a later message on its topic would overtake
-//! it.
+//! it, or if the client's PUBRELs lag far behind.
 //!
 //! A shared subscription (a *group*) may store messages above QoS 0 in a *backlog*. Their topics
 //! are remembered here, so that later QoS 0 messages can follow them.
@@ -35,6 +35,9 @@ use crate::routing::proposal::is_rejected;
 pub(in crate::connection) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Topics that are remembered one by one. Beyond that, every topic counts as having a backlog.
 const BACKLOG_TOPICS_MAX: usize = 64;
+/// Beyond this many bytes without PUBREL, QoS 2 messages are released early. A library sends its
+/// PUBRELs behind a burst of files, and these would all reach a clean session's queue at once.
+pub(super) const UNRELEASED_BYTES_MAX: usize = 4 << 20;
 
 /// The facts about a client's earlier messages that its next ones depend on.
 #[derive(Default)]
@@ -182,9 +185,8 @@ impl Publishing {
         true
     }
 
-    /// Publishes the QoS 2 messages that wait for their PUBREL, because a later message or the will
-    /// must not overtake them. A placeholder keeps each packet id in use until its PUBREL, so a
-    /// repeated PUBLISH is still recognized. [MQTT-4.3.3-10]
+    /// Publishes the QoS 2 messages that wait for their PUBREL. A placeholder keeps each packet id in
+    /// use until its PUBREL, so a repeated PUBLISH is still recognized. [MQTT-4.3.3-10]
     ///
     /// A message without a PUBREC may not be stored. It gets no placeholder, which would make its
     /// repeat look like a duplicate.
@@ -193,8 +195,8 @@ impl Publishing {
             return;
         };
         let handle = &client.handle;
-        let unreleased = under_way.unreleased.drain(..);
-        for packet_id in unreleased.filter(|id| !client.session.awaits_pubrec(*id)) {
+        let has_pubrec = |id: &mut PacketId| !client.session.awaits_pubrec(*id);
+        while let Some(packet_id) = under_way.unreleased.pop_front_if(has_pubrec) {
             let placeholder = proto::Publication {
                 topic: PLACEHOLDER_TOPIC.to_owned(),
                 publisher: handle.client().to_string(),

@@ -256,7 +256,7 @@ impl Publishing {
                 return false;
             }
             if let Some(first) = self.work.pending.pop_front() {
-                self.store_unreleased(&client.handle, &first);
+                self.store_unreleased(client, &first);
             }
             return true;
         }
