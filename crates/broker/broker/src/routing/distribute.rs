@@ -305,7 +305,7 @@ impl Distribution {
             match fate.result() {
                 Some(uptake) => self.results[index].uptake = uptake,
                 None if self.results[index].is_failed() => {}
-                None => open.push((index, fate)),
+                None => open.push_back((index, fate)),
             }
         }
         if !open.is_empty() {

@@ -6,7 +6,7 @@
 //! A shard knows only its own sessions, so it *returns* such a message without a trace. Once all
 //! destinations have answered, `settle` tells it to *skip* the message, before the acknowledgement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use cluster::proto::returned::Receivers;
@@ -100,7 +100,7 @@ pub(crate) struct Fate {
 pub(crate) type Forwarded = (TopicName, Arc<Route>);
 
 /// The messages of a batch that a shard has not simply taken, in order.
-pub(crate) type Untaken<T> = Vec<(T, Fate)>;
+pub(crate) type Untaken<T> = VecDeque<(T, Fate)>;
 
 impl Fate {
     pub(crate) fn of(uptake: Uptake) -> Self {
@@ -125,7 +125,7 @@ impl Fate {
         (fate.uptake != Uptake::Taken || !fate.returned.is_empty()).then_some(fate)
     }
 
-    /// Adds the answer of a destination. `untaken` is `None` for a node.
+    /// Adds the answer of a destination, in the order of its batch. `untaken` is `None` for a node.
     pub(crate) fn record<T: PartialEq>(&mut self, ticket: &T, untaken: Option<&mut Untaken<T>>) {
         let Some(untaken) = untaken else {
             if self.forwarded.is_none() {
@@ -133,8 +133,8 @@ impl Fate {
             }
             return;
         };
-        match untaken.iter_mut().find(|(known, _)| known == ticket) {
-            Some((_, fate)) => {
+        match untaken.pop_front_if(|(known, _)| known == ticket) {
+            Some((_, mut fate)) => {
                 self.uptake = self.uptake.max(fate.uptake);
                 self.returned.append(&mut fate.returned);
             }

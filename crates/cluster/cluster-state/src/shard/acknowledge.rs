@@ -31,6 +31,7 @@ impl ShardState {
             let outcome = outcomes.next().unwrap_or(ReceiptKind::Delivered);
             if matches!(outcome, ReceiptKind::Delivered | ReceiptKind::Refused)
                 && let Some((_, session)) = self.sessions.get_mut(id)
+                && session.queue.has_gaps()
             {
                 session.queue.note_sent(range.first..=range.last);
                 self.sessions.queue_changed(id);

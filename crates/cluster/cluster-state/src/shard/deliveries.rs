@@ -210,10 +210,12 @@ impl Deliveries {
         let place = chunk.find(sequence % CHUNK).ok()?;
         let previous = chunk.deliveries[place].tracking();
         chunk.deliveries[place].set_tracking(tracking);
-        chunk.flags = chunk
-            .deliveries
-            .iter()
-            .fold(0, |flags, delivery| flags | delivery.command_and_flags);
+        chunk.flags |= chunk.deliveries[place].command_and_flags;
+        if previous == Tracking::OutcomeAndWaiting {
+            // Most deliveries lose this flag soon, and searches for it should skip their chunk.
+            let flags = chunk.deliveries.iter().map(|delivery| delivery.command_and_flags);
+            chunk.flags = flags.fold(0, |all, flags| all | flags);
+        }
         Some(previous)
     }
 

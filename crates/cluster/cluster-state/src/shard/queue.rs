@@ -137,14 +137,15 @@ impl Queue {
         missed
     }
 
+    pub(crate) fn has_gaps(&self) -> bool {
+        let shortage = self.shortage.as_ref();
+        shortage.is_some_and(|shortage| !shortage.gaps.is_empty())
+    }
+
     /// Forgets the gaps that the client knows of, since it has these deliveries. A full queue may
     /// have dropped some of them while they were on their way, and they are not missing either.
     pub(crate) fn note_sent(&mut self, sequences: RangeInclusive<u64>) {
-        if self
-            .shortage
-            .as_ref()
-            .is_none_or(|shortage| shortage.gaps.is_empty())
-        {
+        if !self.has_gaps() {
             return;
         }
         let (mut from, last) = sequences.into_inner();

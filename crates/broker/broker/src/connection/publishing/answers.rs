@@ -145,7 +145,7 @@ impl Publishing {
                 continue;
             };
             match fate.result() {
-                None if reply == Ok(Decision::Taken) => open.push((*packet_id, fate)),
+                None if reply == Ok(Decision::Taken) => open.push_back((*packet_id, fate)),
                 uptake => self.answered(client, *packet_id, reply, uptake.unwrap_or(Uptake::Taken))?,
             }
         }
