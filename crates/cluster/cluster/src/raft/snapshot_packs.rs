@@ -50,7 +50,13 @@ impl Packer {
 
 /// The records of a pack.
 pub(crate) fn unpack(mut pack: Record) -> impl Iterator<Item = Record> {
-    std::iter::from_fn(move || Record::decode_length_delimited(&mut pack.value).ok())
+    std::iter::from_fn(move || {
+        if pack.value.is_empty() {
+            return None;
+        }
+        let record = Record::decode_length_delimited(&mut pack.value);
+        Some(record.expect("a pack is encoded by this process, and stays in its memory"))
+    })
 }
 
 /// The records of packs, without the first `skipped`.
