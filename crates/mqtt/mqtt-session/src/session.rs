@@ -25,7 +25,6 @@ use crate::publish_check::has_valid_payload_format;
 use crate::send_window::SendWindow;
 use crate::subscribe::{self, SubscribeRequest};
 use gap::Gap;
-pub use gap::MISSED_PROPERTY;
 
 /// A task for the broker.
 #[derive(Debug)]

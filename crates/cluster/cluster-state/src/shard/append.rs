@@ -346,11 +346,7 @@ impl ShardState {
             session.queue.set_tracking(sequence, options.tracking);
         }
         if session.connected {
-            effects.push(Effect::QueueGrew {
-                client: Arc::clone(client),
-                node: session.owner.node,
-                epoch: session.owner.epoch,
-            });
+            effects.push(session.queue_grew(client));
         }
         if options.times_waiting && options.tracking != Tracking::None {
             self.start_waiting(context, id, sequence, counts.dropped > dropped_before);

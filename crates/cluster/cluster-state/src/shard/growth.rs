@@ -118,6 +118,11 @@ impl ShardState {
         false
     }
 
+    fn long_sessions(&self) -> impl Iterator<Item = (&Arc<str>, &StoredSession)> {
+        let ids = self.sessions.long().iter();
+        ids.filter_map(|id| self.sessions.entry(*id))
+    }
+
     /// The long queues that may grow, in no particular order.
     pub fn growing_queues(&self) -> impl Iterator<Item = GrowingQueue<'_>> {
         let room = self
@@ -125,11 +130,7 @@ impl ShardState {
             .iter()
             .filter(|room| room.messages_grow || room.bytes_grow);
         room.flat_map(move |room| {
-            let long = self
-                .sessions
-                .long()
-                .iter()
-                .filter_map(|id| self.sessions.entry(*id));
+            let long = self.long_sessions();
             let growing =
                 long.filter(|(_, session)| soft_limits(session.limits, room).are_near(&session.queue));
             growing.map(|(client, session)| GrowingQueue {
@@ -144,12 +145,7 @@ impl ShardState {
     /// Number of sessions whose queue has over 80 % of what it can get.
     pub fn queues_near_limit(&self) -> u64 {
         let room = self.queue_room.as_ref();
-        let long = self
-            .sessions
-            .long()
-            .iter()
-            .filter_map(|id| self.sessions.entry(*id));
-        let near = long.filter(|(client, session)| {
+        let near = self.long_sessions().filter(|(client, session)| {
             final_limits(session.limits, room).are_near(&session.queue)
                 || room.is_some_and(|room| reaches_room(client, session.held(), room, 2))
         });

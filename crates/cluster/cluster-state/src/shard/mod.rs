@@ -80,6 +80,7 @@ pub use origins::EntryKind;
 pub use outbox::{OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks};
 pub use partition::{BeforeRewind, Block, DeadLetters, Partition};
 pub use receipts::Receipt;
+pub use session::space_of;
 pub use tenant_key::TenantKey;
 pub use timers::PendingTimer;
 pub use view::{OwnedSession, QueueItem, SessionView};

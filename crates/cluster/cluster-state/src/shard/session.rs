@@ -186,6 +186,15 @@ impl StoredSession {
         self.limits.are_near(&self.queue)
     }
 
+    /// The effect that tells the session's connection to read its queue.
+    pub(crate) fn queue_grew(&self, client: &Arc<str>) -> super::Effect {
+        super::Effect::QueueGrew {
+            client: Arc::clone(client),
+            node: self.owner.node,
+            epoch: self.owner.epoch,
+        }
+    }
+
     /// Whether the client is absent, and messages wait for it.
     pub(crate) fn is_holder(&self) -> bool {
         !self.connected && self.queue.len() > 0
@@ -320,7 +329,7 @@ fn encode_options(options: &Options) -> Vec<u8> {
 }
 
 /// The part of a client id before the first slash, which is the tenant's name if there are tenants.
-pub(super) fn space_of(client: &str) -> Option<&str> {
+pub fn space_of(client: &str) -> Option<&str> {
     client.split_once('/').map(|(space, _)| space)
 }
 

@@ -1,8 +1,6 @@
 //! The fate of a message that a session has no room for. Either its publisher gets it back, or the
 //! session learns of the gap.
 
-use std::sync::Arc;
-
 use cluster_proto::{
     Append, Appended, Returned, ShardResponse, returned::Receivers, shard_response::Response,
 };
@@ -69,11 +67,7 @@ impl ShardState {
             session.queue.miss();
             // QoS 0 messages may wait until the connection has read up to the queue's new end.
             if session.connected {
-                effects.push(Effect::QueueGrew {
-                    client: Arc::clone(client),
-                    node: session.owner.node,
-                    epoch: session.owner.epoch,
-                });
+                effects.push(session.queue_grew(client));
             }
             self.sessions.queue_changed(id);
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cluster_proto::{Amount, Measure, Space};
 use cluster_state::protocol::KEPT_MESSAGES;
-use cluster_state::{FORGOTTEN_AFTER_MS, ForgottenSession, MetaState};
+use cluster_state::{FORGOTTEN_AFTER_MS, ForgottenSession, MetaState, space_of};
 use futures_util::future::join_all;
 use tokio::time::sleep_until;
 
@@ -85,8 +85,8 @@ impl ForgottenSessions<'_> {
                     .machine
                     .read(|state| state.forgotten_after(&after, now_ms));
                 for session in found.into_iter().filter(|session| session.away_ms > protected_ms) {
-                    let tenant = match session.client.split_once('/') {
-                        Some((tenant, _)) if has_tenants => tenant.to_owned(),
+                    let tenant = match space_of(&session.client) {
+                        Some(tenant) if has_tenants => tenant.to_owned(),
                         _ => String::new(),
                     };
                     by_tenant.entry(tenant).or_default().push(session);

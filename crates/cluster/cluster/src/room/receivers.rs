@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::Size;
-use cluster_state::{ShardState, TenantKey};
+use cluster_state::{ShardState, TenantKey, space_of};
 
 use super::{Headroom, Resource};
 
@@ -29,7 +29,7 @@ impl Receivers {
         let mut has_full_queue = false;
         for queue in state.growing_queues() {
             has_full_queue |= queue.is_nearly_full;
-            if let Some((tenant, _)) = queue.client.split_once('/')
+            if let Some(tenant) = space_of(queue.client)
                 && has_tenants
             {
                 let sum = self.by_tenant.entry(tenant.to_owned()).or_default();

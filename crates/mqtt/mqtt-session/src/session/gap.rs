@@ -7,7 +7,7 @@ use super::Session;
 use crate::outbound::DeliveryRef;
 
 /// The user property with the number of missed messages. It follows those of the publisher.
-pub const MISSED_PROPERTY: &str = "missed-messages";
+const MISSED_PROPERTY: &str = "missed-messages";
 
 /// Missed messages that are not announced yet.
 #[derive(Default, Debug)]
