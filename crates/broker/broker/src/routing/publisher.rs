@@ -137,7 +137,7 @@ impl<T> PendingRoute<T> {
         }
     }
 
-    /// Records that a receiver has the message which does not depend on room in a queue.
+    /// Records that the message has a receiver that needs no room in a queue.
     fn note_taken(&mut self) {
         if self.keeper != Keeper::Nobody {
             self.keeper = Keeper::Receiver;

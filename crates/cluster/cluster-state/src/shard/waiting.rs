@@ -124,7 +124,8 @@ impl ShardState {
         let Some(session) = self.sessions.get(id) else {
             return;
         };
-        // In a long queue, the newest deliveries stand for the older ones.
+        // A long queue is not read in full. Of its older deliveries, only those count that still
+        // need a receipt of their own.
         let older = session.queue.tracked_in(from..u64::MAX).nth_back(self.step_max());
         let newest = older.map_or(from, |(sequence, _)| sequence + 1);
         let mut tracked: Vec<_> = session.queue.unreported_in(from..newest).collect();

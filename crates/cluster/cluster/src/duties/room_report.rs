@@ -221,7 +221,8 @@ impl<'a> RoomReporter<'a> {
         name.unwrap_or_default()
     }
 
-    /// The limits on the whole cluster's data of this resource and on its fullest queue, judged by this node's replicas.
+    /// The limits on the whole cluster's data of this resource and on its fullest queue, judged by
+    /// this node's replicas.
     fn cluster_limits(&self, resource: Resource, stored: &Stored) -> Vec<Headroom> {
         let max = self.local.observer.stored_limits();
         let here = self.shards.local_totals();

@@ -126,7 +126,7 @@ fn log(stream: &str, reason: StreamDrop, count: u64) {
             info!(stream, limit, count, "oldest messages of a stream dropped");
         }
         StreamDrop::History(_) => warn!(stream, limit, count, "oldest messages of a stream dropped"),
-        StreamDrop::Refused(_) => warn!(stream, limit, count, "new messages of a full group dropped"),
+        StreamDrop::Refused(_) => warn!(stream, limit, count, "a full group has not taken new messages"),
         StreamDrop::DeadLetters => warn!(
             stream,
             limit, count, "dead letters dropped: requeue or discard the stored ones"

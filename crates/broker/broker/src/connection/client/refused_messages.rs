@@ -161,8 +161,8 @@ impl Client {
     fn message_refusal(&self, failure: Failure, topic: &str) -> Refused {
         let (action, reason_code) = match failure {
             Failure::ReservedTopic => ("publish", Some(ReasonCode::NotAuthorized)),
-            // Older clients get a normal acknowledgement.
             Failure::Withheld => ("publish", None),
+            // Older clients get a normal acknowledgement.
             Failure::QueuesFull if !self.is_v5() => ("publish", None),
             Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),
             Failure::InvalidTimer(_) | Failure::UnknownAlias => {

@@ -1,9 +1,9 @@
 //! Holds back the messages of suspended subscriptions, so that a mistake in the access rules does
 //! not erase a queue.
 //!
-//! Such a message stays in the replicated queue, and allowed ones pass it. When the client's rights
-//! change, the queue is read again from the first held message. The session's shard stores when the
-//! first one was held. A day later, all that are still denied are dropped.
+//! A denied message stays in the replicated queue, and allowed ones pass it. When the client's rights
+//! change, the queue is read again from the first held message. The session's shard stores the time
+//! at which holding began. A day later, the messages that are still denied are dropped.
 
 #[cfg(test)]
 mod tests;
