@@ -30,6 +30,7 @@ const LITTLE_MEMORY: MachineSize = MachineSize {
     disk_mib: 400,
     memory_mib: 24,
 };
+const DEFAULT_QUEUE_BYTES: u64 = 64 << 20;
 
 fn options(seed: u64, nodes: usize, sizes: &'static [MachineSize]) -> Options {
     Options {
@@ -81,6 +82,47 @@ fn absent_devices_fill_no_disk_and_get_all_that_was_acknowledged() {
         1,
         "absent_devices_fill_no_disk_and_get_all_that_was_acknowledged",
         |seed| run(&options(seed, 3, &[LARGE, LARGE, SMALL]), flood_the_smallest_disk),
+    );
+}
+
+/// One display stays away, and then another. A node crashes while the first queue grows.
+async fn grow_two_queues(world: Arc<World>) -> Result<()> {
+    world.settled(START).await?;
+    let mut first = Flood::for_displays(&world, 0, 1).await?;
+    let queued = || {
+        world
+            .cluster(1)
+            .map(|one| one.shards().local_totals().queued_bytes)
+    };
+    wait_until("the queue is beyond its default size", 4 * START, || {
+        queued() > Some(DEFAULT_QUEUE_BYTES)
+    })
+    .await?;
+    world.fault(Fault::Crash(2));
+    wait_until("the node is off", START, || !world.is_ready(2)).await?;
+    world.fault(Fault::Restart(2));
+    let first_bytes = first.until_refused().await?;
+    ensure!(
+        (DEFAULT_QUEUE_BYTES * 3 / 2..(LARGE.disk_mib << 20) / 2).contains(&first_bytes),
+        "the first queue stops at {first_bytes} bytes"
+    );
+    let mut second = Flood::for_displays(&world, 1, 1).await?;
+    let second_bytes = second.until_refused().await?;
+    ensure!(
+        (first_bytes / 4..first_bytes).contains(&second_bytes),
+        "the second queue stops at {second_bytes} bytes"
+    );
+    lose_power(&world).await?;
+    first.judge().await?;
+    second.judge().await
+}
+
+#[test]
+fn queues_grow_with_the_room_and_leave_some_for_the_next() {
+    for_seeds_up_to(
+        1,
+        "queues_grow_with_the_room_and_leave_some_for_the_next",
+        |seed| run(&options(seed, 3, &[LARGE]), grow_two_queues),
     );
 }
 

@@ -33,6 +33,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 pub struct Flood {
     world: Arc<World>,
     name: u64,
+    displays: u64,
     sending: Option<JoinHandle<Sent>>,
     sent: Sent,
 }
@@ -61,9 +62,9 @@ impl Sent {
     }
 
     /// Checks what a display has got: each message by its number, with the gap that it announced.
-    fn judge(&self, display: u64, received: &BTreeMap<u64, u64>) -> Result<()> {
+    fn judge(&self, display: u64, displays: u64, received: &BTreeMap<u64, u64>) -> Result<()> {
         let mut files = self.acknowledged.range(..FIRST_POSTER);
-        let lacking = files.find(|file| *file % DISPLAYS == display && !received.contains_key(file));
+        let lacking = files.find(|file| *file % displays == display && !received.contains_key(file));
         ensure!(lacking.is_none(), "display {display} lacks file {lacking:?}");
         let posters = self.acknowledged.range(FIRST_POSTER..);
         let missed = posters.filter(|poster| !received.contains_key(poster)).count() as u64;
@@ -79,7 +80,12 @@ impl Sent {
 impl Flood {
     /// Subscribes the displays, and begins to send. `name` tells its sessions from earlier ones.
     pub async fn start(world: &Arc<World>, name: u64) -> Result<Self> {
-        for display in 0..DISPLAYS {
+        Self::for_displays(world, name, DISPLAYS).await
+    }
+
+    /// Like `start`, for a number of displays. The fewer they are, the longer their queues get.
+    pub async fn for_displays(world: &Arc<World>, name: u64, displays: u64) -> Result<Self> {
+        for display in 0..displays {
             let mut client = connect_at_last(world.any_node(), options(name, display)).await?;
             client.subscribe(&topic(name, display), 1).await?;
             client.subscribe(&topic(name, "all"), 1).await?;
@@ -88,7 +94,8 @@ impl Flood {
         Ok(Self {
             world: world.clone(),
             name,
-            sending: Some(tokio::task::spawn_local(send(world.clone(), name))),
+            displays,
+            sending: Some(tokio::task::spawn_local(send(world.clone(), name, displays))),
             sent: Sent::default(),
         })
     }
@@ -107,10 +114,10 @@ impl Flood {
         let bytes = self.until_refused().await?;
         self.world
             .note(format_args!("{} MiB of files were acknowledged", bytes >> 20));
-        for display in 0..DISPLAYS {
+        for display in 0..self.displays {
             let received = self.fetch(display).await;
-            self.sent
-                .judge(display, &received.with_context(|| format!("display {display}"))?)?;
+            let received = received.with_context(|| format!("display {display}"))?;
+            self.sent.judge(display, self.displays, &received)?;
         }
         Ok(())
     }
@@ -141,7 +148,7 @@ impl Flood {
     }
 }
 
-async fn send(world: Arc<World>, name: u64) -> Sent {
+async fn send(world: Arc<World>, name: u64, displays: u64) -> Sent {
     let mut sent = Sent::default();
     let mut back_end: Option<Client> = None;
     let (mut file, mut refusals) = (0, 0);
@@ -154,7 +161,7 @@ async fn send(world: Arc<World>, name: u64) -> Sent {
             continue;
         };
         file += 1;
-        match sent.send(client, &topic(name, file % DISPLAYS), file).await {
+        match sent.send(client, &topic(name, file % displays), file).await {
             Ok(true) => refusals = 0,
             Ok(false) => refusals += 1,
             Err(_) => back_end = None,
