@@ -4,9 +4,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use harness::{ConnectOptions, Message};
-use mqtt_codec::Packet;
+use mqtt_codec::{Packet, ReasonCode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -144,6 +144,57 @@ async fn frames_that_break_the_rules_end_the_connection() -> Result<()> {
     ensure_serving().await
 }
 
+/// The standard does not ask for this, but simple clients rely on it.
+#[tokio::test]
+async fn each_packet_is_sent_as_one_message() -> Result<()> {
+    let topic = unique("ws");
+    publish(Message::new(&topic, "retained").qos(1).retain()).await?;
+    let mut socket = WebSocket::connected().await?;
+    let subscribe = subscribe_frame(1, &[], topic.as_bytes(), 0);
+    socket.send(BINARY, true, &subscribe).await?;
+    let live =
+        [1, 2000, 60_000, 1].map(|length| publish_frame(0, topic.as_bytes(), None, &[], &vec![b'x'; length]));
+    for expected in [
+        vec![0x90, 4, 0, 1, 0, 0],
+        Message::new(&topic, "retained").retain().encode_v5(),
+    ] {
+        ensure!(socket.receive_frame().await? == Some((BINARY, expected)));
+    }
+    socket.send(BINARY, true, &live.concat()).await?;
+    for expected in live {
+        ensure!(socket.receive_frame().await? == Some((BINARY, expected)));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_bytes_of_mqtt_count_for_the_keep_alive() -> Result<()> {
+    let mut socket = WebSocket::connected_with(ConnectOptions::v5(unique("ws")).keep_alive(2)).await?;
+    let mut ticks = tokio::time::interval(Duration::from_millis(250));
+    // This packet takes longer than the keep alive allows for silence.
+    for byte in publish_frame(0, b"slow", None, &[], &[0; 10]) {
+        ticks.tick().await;
+        socket.send(BINARY, true, &[byte]).await?;
+    }
+    socket.send(BINARY, true, &encode_v5(&Packet::PingReq)).await?;
+    ensure!(socket.receive_bytes(2).await? == [0xd0, 0]);
+
+    for _ in 0..80 {
+        ticks.tick().await;
+        for opcode in [BINARY, PONG, PING] {
+            socket.send(opcode, true, &[]).await.ok();
+        }
+        if let Some((BINARY, packet)) = socket.receive_frame().await? {
+            ensure!(
+                packet[0] == 0xe0 && packet[2] == ReasonCode::KeepAliveTimeout as u8,
+                "{packet:02x?}"
+            );
+            return Ok(());
+        }
+    }
+    bail!("frames without MQTT have kept the connection open")
+}
+
 struct WebSocket {
     stream: TcpStream,
     received: Vec<u8>,
@@ -152,11 +203,13 @@ struct WebSocket {
 impl WebSocket {
     /// A WebSocket connection whose CONNECT has been accepted.
     async fn connected() -> Result<WebSocket> {
+        Self::connected_with(ConnectOptions::v5(unique("ws"))).await
+    }
+
+    async fn connected_with(options: ConnectOptions) -> Result<WebSocket> {
         let (mut socket, head) = WebSocket::upgraded("mqtt").await?;
         ensure!(head.starts_with("HTTP/1.1 101"), "{head}");
-        socket
-            .send(BINARY, true, &ConnectOptions::v5(unique("ws")).encode())
-            .await?;
+        socket.send(BINARY, true, &options.encode()).await?;
         let connack = socket.receive_bytes(2).await?;
         ensure!(connack[0] == 0x20, "{connack:02x?}");
         let rest = socket.receive_bytes(connack[1].into()).await?;

@@ -135,6 +135,8 @@ async fn websocket_connections_from_foreign_web_pages_are_refused() -> Result<()
         (usual, "127.0.0.1:8083", "https://app.example", "403"),
         (named, "127.0.0.1:8083", "https://app.example", "101"),
         (named, "127.0.0.1:8083", "https://evil.example", "403"),
+        // An ESP device.
+        (usual, "127.0.0.1:8083", "file://", "101"),
         // Page of the dashboard.
         (usual, "127.0.0.1:8083", "http://127.0.0.1:9100", "101"),
     ];

@@ -62,8 +62,8 @@ section! {
         /// Origins of web pages that may connect, for `ws` and `wss`, such as
         /// `https://app.example`; `*` allows any. Pages served by the same host are always allowed,
         /// whatever their port; others get 403. Where anonymous clients are allowed on a loopback
-        /// address, that host has to be `localhost` or a loopback address. Clients other than
-        /// browsers do not send an origin and are not checked.
+        /// address, that host has to be `localhost` or a loopback address. Clients that send no
+        /// origin, or `file://` as ESP devices do, are not checked.
         allowed_origins: Vec<String> = Vec::new();
         /// Whether clients may connect without credentials. Credentials that a client does send are
         /// always checked. Default: allowed if no users are configured or stored in the cluster,

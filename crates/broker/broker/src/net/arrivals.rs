@@ -13,10 +13,15 @@ pub(crate) fn note() {
     HAS_ARRIVED.set(true);
 }
 
-/// Runs a read, and returns whether raw bytes arrived during it. They count for the keep alive,
-/// although TLS and WebSocket return nothing until a record or frame is complete.
-pub(crate) fn during<T>(read: impl FnOnce() -> T) -> (T, bool) {
+/// Records that the bytes so far belong to a WebSocket. If they contain MQTT, the read returns it.
+pub(crate) fn forget() {
     HAS_ARRIVED.set(false);
+}
+
+/// Runs a read, and returns whether raw bytes arrived during it. They count for the keep alive,
+/// although TLS returns nothing until a record is complete.
+pub(crate) fn during<T>(read: impl FnOnce() -> T) -> (T, bool) {
+    forget();
     let result = read();
     (result, HAS_ARRIVED.get())
 }

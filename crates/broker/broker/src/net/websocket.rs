@@ -92,11 +92,11 @@ fn refusal(status: StatusCode, text: &str) -> ErrorResponse {
 }
 
 /// The origin of the request, if it is a web page that may not connect. Browsers let any page open
-/// a WebSocket, but add its origin; other clients send no origin.
+/// a WebSocket, but add its origin. Other clients send none, or `file://`, which no site can have.
 fn foreign_page(listener: &Listener, permits_anonymous: bool, headers: &HeaderMap) -> Option<String> {
     let origin = String::from_utf8_lossy(headers.get("Origin")?.as_bytes()).into_owned();
     let mut allowed = listener.allowed_origins.iter();
-    if allowed.any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(&origin)) {
+    if origin == "file://" || allowed.any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(&origin)) {
         return None;
     }
     let host = headers.get("Host").and_then(|host| host.to_str().ok());
@@ -153,6 +153,22 @@ mod tests {
         headers.insert("Host", "anything:8083".parse().unwrap());
         for listener in [on("127.0.0.1:8083", &[]), on("0.0.0.0:8083", &[])] {
             assert_eq!(foreign_page(&listener, true, &headers), None);
+        }
+    }
+
+    #[test]
+    fn devices_that_send_a_file_origin_are_accepted() {
+        for listener in [
+            on("127.0.0.1:8083", &[]),
+            on("0.0.0.0:8083", &["https://app.example"]),
+        ] {
+            assert!(is_allowed(&listener, true, "mqtt.example:8083", "file://"));
+            for foreign in ["null", "file://evil.example", "https://file"] {
+                assert!(
+                    !is_allowed(&listener, true, "mqtt.example:8083", foreign),
+                    "{foreign}"
+                );
+            }
         }
     }
 

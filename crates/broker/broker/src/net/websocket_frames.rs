@@ -1,25 +1,27 @@
 //! WebSocket frames (RFC 6455) as a byte stream. MQTT packets may be split over frames or share one
 //! [MQTT-6.0.0-2], so frames and messages have no size limit here and are never buffered as a
 //! whole.
+//!
+//! Simple clients read one packet from each message. So each packet is sent as one frame, whose
+//! header goes out as soon as the packet's length is known.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
+use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::net::Stream;
+use crate::net::{Stream, arrivals};
 
-/// Maximum payload of a sent frame.
+/// Maximum payload of a sent frame, which some libraries limit. A longer packet takes several.
 const SENT_MAX: usize = 64 * 1024;
 /// Read size for frame headers and small frames.
 const READ_SIZE: usize = 4 * 1024;
 /// Maximum payload of a control frame. [RFC 6455 5.5]
 const CONTROL_MAX: u64 = 125;
-/// Maximum length of a client's frame header: two bytes, eight of length, four of mask.
-const FRAME_HEADER_MAX: usize = 14;
 
 const FINAL: u8 = 0x80;
 const RESERVED: u8 = 0x70;
@@ -104,9 +106,15 @@ pub(crate) struct ByteStream<S> {
     has_ended: bool,
     /// Whether this side has begun the close, by queueing a Close frame.
     is_closing: bool,
-    /// The unsent bytes of one frame.
+    /// The unsent frames of one write.
     output: BytesMut,
-    /// The Pong or Close to send after `output`.
+    /// The beginning of the next packet to send, until its length is complete.
+    fixed_header: SmallVec<u8, 5>,
+    /// Bytes that the packet being sent still lacks.
+    packet_left: usize,
+    /// Bytes that the frame being sent still lacks.
+    frame_left: usize,
+    /// The Pong or Close to send after that frame.
     reply: Option<(u8, BytesMut)>,
 }
 
@@ -120,6 +128,9 @@ impl<S: Stream> ByteStream<S> {
             has_ended: false,
             is_closing: false,
             output: BytesMut::new(),
+            fixed_header: SmallVec::new(),
+            packet_left: 0,
+            frame_left: 0,
             reply: None,
         }
     }
@@ -187,6 +198,8 @@ impl<S: Stream> ByteStream<S> {
         let mut piece = [std::mem::MaybeUninit::uninit(); READ_SIZE];
         let mut piece = ReadBuf::uninit(&mut piece);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut piece))?;
+        // Pings must not count for the keep alive: they may come from a proxy, or outlive a program.
+        arrivals::forget();
         self.input.extend_from_slice(piece.filled());
         Poll::Ready(Ok(!piece.filled().is_empty()))
     }
@@ -226,34 +239,82 @@ impl<S: Stream> ByteStream<S> {
                 self.output.advance(written);
             }
             self.output = BytesMut::new();
-            let Some((opcode, content)) = self.reply.take() else {
+            self.put_reply();
+            if self.output.is_empty() {
                 return Poll::Ready(Ok(()));
-            };
-            put_frame(&mut self.output, opcode, &content);
+            }
         }
     }
+
+    /// Appends the Pong or Close, unless a frame is unfinished.
+    fn put_reply(&mut self) {
+        if self.frame_left == 0
+            && let Some((opcode, content)) = self.reply.take()
+        {
+            put_header(&mut self.output, opcode, content.len());
+            self.output.extend_from_slice(&content);
+        }
+    }
+
+    /// Appends the next bytes of the stream of packets, which may begin and end anywhere.
+    fn put_packets(&mut self, mut bytes: &[u8]) {
+        while let Some((&first, rest)) = bytes.split_first() {
+            if self.packet_left > 0 {
+                bytes = self.put_payload(bytes);
+                continue;
+            }
+            bytes = rest;
+            self.fixed_header.push(first);
+            if let Some(length) = packet_len(&self.fixed_header) {
+                self.packet_left = length;
+                let fixed_header = std::mem::take(&mut self.fixed_header);
+                self.put_payload(&fixed_header);
+            }
+        }
+    }
+
+    /// Appends bytes of the current packet up to the end of a frame. Returns the rest.
+    fn put_payload<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        if self.frame_left == 0 {
+            self.put_reply();
+            self.frame_left = self.packet_left.min(SENT_MAX);
+            put_header(&mut self.output, BINARY, self.frame_left);
+        }
+        let (part, rest) = bytes.split_at(bytes.len().min(self.frame_left));
+        self.output.extend_from_slice(part);
+        self.frame_left -= part.len();
+        self.packet_left -= part.len();
+        rest
+    }
+}
+
+/// The length of the MQTT packet with this fixed header. `None` if the header is not complete.
+fn packet_len(fixed_header: &[u8]) -> Option<usize> {
+    let digits = &fixed_header[1..];
+    let remaining = digits
+        .iter()
+        .rfold(0, |sum, digit| sum << 7 | usize::from(digit & 0x7F));
+    (*digits.last()? < 0x80).then_some(fixed_header.len() + remaining)
 }
 
 fn invalid(detail: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
 
-/// Appends a complete frame. Frames from a server are not masked.
-fn put_frame(out: &mut BytesMut, opcode: u8, content: &[u8]) {
-    out.reserve(FRAME_HEADER_MAX + content.len());
+/// Appends the header of a final frame. Frames from a server are not masked.
+fn put_header(out: &mut BytesMut, opcode: u8, length: usize) {
     out.extend_from_slice(&[FINAL | opcode]);
-    match content.len() {
-        length @ 0..126 => out.extend_from_slice(&[length as u8]),
-        length @ 126..0x1_0000 => {
+    match length {
+        0..126 => out.extend_from_slice(&[length as u8]),
+        126..0x1_0000 => {
             out.extend_from_slice(&[126]);
             out.extend_from_slice(&(length as u16).to_be_bytes());
         }
-        length => {
+        _ => {
             out.extend_from_slice(&[127]);
             out.extend_from_slice(&(length as u64).to_be_bytes());
         }
     }
-    out.extend_from_slice(content);
 }
 
 impl<S: Stream> Stream for ByteStream<S> {
@@ -292,7 +353,9 @@ impl<S: Stream> AsyncWrite for ByteStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_drain(cx))?;
         let part = &buf[..buf.len().min(SENT_MAX)];
-        put_frame(&mut self.output, BINARY, part);
+        // The headers of most frames fit into this room.
+        self.output.reserve(part.len() + part.len() / 8 + 16);
+        self.put_packets(part);
         // The data counts as written even if the socket blocks. The next call sends the rest.
         match self.poll_drain(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
@@ -313,5 +376,70 @@ impl<S: Stream> AsyncWrite for ByteStream<S> {
         }
         ready!(self.poll_drain(cx))?;
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+    use super::*;
+
+    /// A PUBLISH with this remaining length, whose encoding is given too.
+    fn packet(length: usize, digits: &[u8]) -> Vec<u8> {
+        [&[0x30], digits, &vec![0xFF; length]].concat()
+    }
+
+    fn frame(opcode: u8, payload: &[u8]) -> Vec<u8> {
+        let mut header = BytesMut::new();
+        put_header(&mut header, opcode, payload.len());
+        [&header[..], payload].concat()
+    }
+
+    async fn sent(stream: ByteStream<DuplexStream>, mut client: DuplexStream) -> Vec<u8> {
+        drop(stream);
+        let mut bytes = Vec::new();
+        client.read_to_end(&mut bytes).await.unwrap();
+        bytes
+    }
+
+    #[tokio::test]
+    async fn each_packet_is_one_frame_wherever_the_writes_end() {
+        let packets = [
+            packet(0, &[0]),
+            packet(2000, &[0xD0, 0x0F]),
+            packet(SENT_MAX - 4, &[0xFC, 0xFF, 0x03]),
+            packet(100_000, &[0xA0, 0x8D, 0x06]),
+            packet(127, &[0x7F]),
+        ];
+        let payloads = packets.iter().flat_map(|packet| packet.chunks(SENT_MAX));
+        let expected: Vec<u8> = payloads.flat_map(|payload| frame(BINARY, payload)).collect();
+        for write_size in [1, 3, 1400, usize::MAX] {
+            let (server, client) = duplex(1 << 20);
+            let mut stream = ByteStream::new(server);
+            for part in packets.concat().chunks(write_size) {
+                stream.write_all(part).await.unwrap();
+            }
+            assert!(
+                sent(stream, client).await == expected,
+                "writes of {write_size} bytes"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pong_goes_between_two_frames() {
+        let (server, mut client) = duplex(1024);
+        let mut stream = ByteStream::new(server);
+        let packet = packet(8, &[8]);
+        let both = packet.repeat(2);
+        stream.write_all(&both[..5]).await.unwrap();
+        let ping = [FINAL | PING, MASKED, 0, 0, 0, 0];
+        let data = [FINAL | BINARY, MASKED | 1, 0, 0, 0, 0, 7];
+        client.write_all(&[&ping[..], &data].concat()).await.unwrap();
+        assert_eq!(stream.read_u8().await.unwrap(), 7);
+        stream.write_all(&both[5..]).await.unwrap();
+        let expected = [frame(BINARY, &packet), frame(PONG, &[]), frame(BINARY, &packet)];
+        assert_eq!(sent(stream, client).await, expected.concat());
     }
 }
