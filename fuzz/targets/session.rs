@@ -87,7 +87,7 @@ fn answer(session: &mut Session, action: Action, now_ms: u64, out: &mut WriteQue
                 session.publish_done(packet_id, ReasonCode::Success, out);
             }
         }
-        Action::UnknownAlias(packet_id) | Action::Overrun(packet_id) => {
+        Action::UnknownAlias(packet_id) | Action::BeyondLimit(packet_id, _) | Action::Overrun(packet_id) => {
             session.publish_done(packet_id, ReasonCode::UnspecifiedError, out);
         }
         Action::Release(packet_id) => session.released(packet_id, out),
@@ -118,6 +118,8 @@ fn limits() -> ServerLimits {
         in_flight_min: 8,
         packet_size_max: 1 << 20,
         topic_alias_maximum: 4,
+        offers_aliases_to_all: true,
+        user_properties_max: 4,
         topic_levels_max: 16,
         topic_bytes_max: 200,
         client_id_bytes_max: 64,

@@ -203,6 +203,15 @@ pub struct Publication {
     /// The expiry is the broker's default, and not the publisher's. Since protocol 9.
     #[prost(bool, tag = "13")]
     pub has_default_expiry: bool,
+    /// The publisher has set the expiry 0, so only connected subscribers get the message. They have
+    /// until `expires_at_ms`. Since protocol 10.
+    #[prost(bool, tag = "14")]
+    pub has_zero_expiry: bool,
+    /// The cluster's time at which a retained message was stored, or at which a will with a grace lost
+    /// its connection. Such a will does not replace another client's later message.
+    /// 0: not known. Since protocol 10.
+    #[prost(uint64, tag = "15")]
+    pub as_of_ms: u64,
 }
 /// The fencing token of an integration that publishes in this cluster. A destination that has seen a
 /// higher epoch of the same stream refuses the message.
@@ -1788,6 +1797,9 @@ pub struct Owner {
     pub incarnation: u64,
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
+    /// The time at which its CONNECT counts as having arrived. 0: unknown. Since protocol 10.
+    #[prost(uint64, tag = "4")]
+    pub arrived_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Will {
@@ -1914,6 +1926,16 @@ pub struct Connect {
     /// `session_expiry_s` is the server's present limit. Since protocol 7.
     #[prost(bool, tag = "19")]
     pub is_expiry_capped: bool,
+    /// The cluster's time at which the node read the CONNECT. If a connection of this client arrived
+    /// later, the answer is `overtaken`. 0: unknown. Since protocol 10, as are the next two fields.
+    #[prost(uint64, tag = "20")]
+    pub arrived_ms: u64,
+    /// The client has closed the connection behind its CONNECT, which may therefore be much older.
+    #[prost(bool, tag = "21")]
+    pub is_abandoned: bool,
+    /// The shard has answered an earlier command for the same CONNECT.
+    #[prost(bool, tag = "22")]
+    pub is_retry: bool,
 }
 /// The facts about a connection that its events have.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1984,6 +2006,10 @@ pub struct Disconnect {
     /// Replaces `Will.grace_s`.
     #[prost(uint32, optional, tag = "10")]
     pub will_grace_s: ::core::option::Option<u32>,
+    /// The time at which the connection of a will with a grace was lost. 0: not known. Since
+    /// protocol 10.
+    #[prost(uint64, tag = "11")]
+    pub lost_at_ms: u64,
 }
 /// The end of a session's last connection, for operators.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2405,7 +2431,7 @@ pub struct RestoreLimits {
 pub struct ShardResponse {
     #[prost(
         oneof = "shard_response::Response",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
     )]
     pub response: ::core::option::Option<shard_response::Response>,
 }
@@ -2437,7 +2463,17 @@ pub mod shard_response {
         Cancellations(super::Cancellations),
         #[prost(message, tag = "11")]
         Returned(super::Returned),
+        #[prost(message, tag = "12")]
+        Overtaken(super::Overtaken),
     }
+}
+/// The answer to a `Connect` that may have arrived before another connection of its client. Nothing
+/// has changed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Overtaken {
+    /// The time of the entry, by which the proposer corrects `arrived_ms`.
+    #[prost(uint64, tag = "1")]
+    pub now_ms: u64,
 }
 /// The answer to an `Append` that no queue had room for. Nothing has changed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2466,7 +2502,7 @@ pub mod returned {
     )]
     #[repr(i32)]
     pub enum Receivers {
-        /// At least one is connected.
+        /// At least one of the receivers is connected.
         Connected = 0,
         Absent = 1,
         /// All have been away for over seven days.
@@ -2553,7 +2589,7 @@ pub struct Connected {
     /// All nodes route by all subscriptions, so a repeated SUBSCRIBE has nothing to announce.
     #[prost(bool, tag = "16")]
     pub is_announced: bool,
-    /// As in `SessionRecord`.
+    /// The time since which its connections have held back denied messages.
     #[prost(uint64, optional, tag = "17")]
     pub denied_since_ms: ::core::option::Option<u64>,
 }
@@ -2864,7 +2900,7 @@ impl DisconnectReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum IfUntaken {
-    /// Somebody else has it, so the receivers miss it.
+    /// Another destination has the message, so the receivers here miss it.
     Drop = 0,
     /// It is not acknowledged yet. It leaves no trace, and the answer is `Returned`.
     Return = 1,
@@ -4506,7 +4542,7 @@ pub struct CallRequest {
     pub cuts: ::prost::alloc::vec::Vec<Cut>,
     #[prost(
         oneof = "call_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 29, 30, 33, 36, 37, 39, 41, 42, 43, 44"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 29, 30, 33, 36, 37, 39, 41, 42, 43, 44, 45"
     )]
     pub body: ::core::option::Option<call_request::Body>,
 }
@@ -4584,6 +4620,8 @@ pub mod call_request {
         ReadBody(super::ReadBody),
         #[prost(message, tag = "44")]
         LockTopics(super::LockTopics),
+        #[prost(message, tag = "45")]
+        AwaitRouted(super::AwaitRouted),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4693,6 +4731,13 @@ pub struct ReadBody {
     /// The earlier pieces have taken long.
     #[prost(bool, tag = "4")]
     pub is_line_full: bool,
+}
+/// Asks the leader of these topics' shards to answer `done` when their retained messages that are
+/// under way have reached all subscribers. Since protocol 10.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitRouted {
+    #[prost(string, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Asks the leader of these topics' shards to let one publisher's node store and route their
 /// retained messages. The answer is `done`, or BUSY if others use one of them.
@@ -5886,6 +5931,17 @@ pub struct ShardRecord {
     /// The sum of the downtimes since protocol 10.
     #[prost(uint64, tag = "17")]
     pub downtime_ms: u64,
+    /// The last connections of sessions that have recently ended, the earliest first.
+    #[prost(message, repeated, tag = "18")]
+    pub arrivals: ::prost::alloc::vec::Vec<ArrivalRecord>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ArrivalRecord {
+    #[prost(uint64, tag = "1")]
+    pub arrived_ms: u64,
+    /// The hash of the client id.
+    #[prost(fixed64, tag = "2")]
+    pub client: u64,
 }
 /// The last entry applied from one node. Records are ordered by when their node was last heard from.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -407,7 +407,7 @@ groups:
           severity: warning
         annotations:
           summary: Messages have control characters
-          description: Some libraries stop at them. `flotilla ctl overview` names the publishers; see `mqtt.control_characters`.
+          description: Subscribers may get them changed, or not at all. `flotilla ctl overview` names the publishers; see `mqtt.control_characters`.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaControlCharacters.md'
       - alert: FlotillaTopicChecksFail
         expr: increase(flotilla_auth_http_topics_total{job="flotilla",result="unavailable"}[15m]) > 0
@@ -464,7 +464,7 @@ groups:
   - name: flotilla-messages
     rules:
       - alert: FlotillaMessagesDropped
-        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited|no_room|control_characters"}[15m])) > 0
+        expr: sum by (namespace, release, reason) (increase(flotilla_messages_dropped_total{job="flotilla",reason=~"queue_full|too_large|session_ended|declined|rate_limited|no_room|control_characters|unknown_alias"}[15m])) > 0
         for: 1m
         labels:
           severity: warning

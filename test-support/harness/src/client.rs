@@ -617,7 +617,6 @@ pub fn encoded(packet: &Packet, version: ProtocolVersion) -> Result<Bytes> {
 fn decoder(version: ProtocolVersion) -> Decoder {
     let limits = DecodeLimits {
         packet_size_max: 268_435_460,
-        topic_levels_max: u16::MAX,
         user_properties_max: u16::MAX,
     };
     Decoder::client(version, limits)

@@ -476,6 +476,17 @@ async fn each_limit_of_a_packet_and_of_a_client_has_its_reason_code_and_its_coun
 }
 
 #[tokio::test]
+async fn a_message_that_its_puback_refuses_for_a_limit_is_counted() -> Result<()> {
+    let world = limited(SMALL)?;
+    let mut client = world.client(ANNA, ConnectOptions::v5("c")).await?;
+    for (key, topic) in [("topic_levels_max", DEEP), ("topic_bytes_max", &long())] {
+        ensure!(client.publish(Message::new(topic, "x").qos(1)).await? == ReasonCode::TopicNameInvalid);
+        expect_counted(&world, key, 0)?;
+    }
+    client.ping().await
+}
+
+#[tokio::test]
 async fn before_mqtt_5_0_the_same_limits_end_the_connection_and_are_counted() -> Result<()> {
     let world = limited(SMALL)?;
     for (key, message) in [

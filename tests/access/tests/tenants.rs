@@ -344,7 +344,8 @@ async fn clients_without_a_valid_tenant_are_refused() -> Result<()> {
     let mut acme = world.of("acme", ConnectOptions::v5("c-1")).await?;
     let topic = "x".repeat(1020);
     ensure!(acme.subscribe(&topic, 1).await? == ReasonCode::TopicFilterInvalid);
-    acme.send_publish(Message::new(&topic, "x").qos(1)).await?;
+    ensure!(acme.publish(Message::new(&topic, "x").qos(1)).await? == ReasonCode::TopicNameInvalid);
+    acme.send_publish(Message::new(&topic, "x")).await?;
     acme.expect_disconnect(ReasonCode::TopicNameInvalid).await?;
     // The assigned client id in the CONNACK does not contain the tenant's name.
     let acme = world.of("acme", ConnectOptions::v5("")).await?;

@@ -126,12 +126,13 @@ mod libraries {
         any(missing = "haproxy", missing = "java-clients"),
         ignore = "needs haproxy and java-clients"
     )]
-    async fn paho_for_java_loses_nothing_without_topic_aliases() -> Result<()> {
-        let config = format!("{DEFAULTS}[limits]\ntopic_alias_maximum = 0\n");
-        let mut fleet = Fleet::start(&[Library::PahoJava], 5, &config).await?;
-        fleet.stall_disks().await?;
-        fleet.lose_two_nodes().await?;
-        fleet.restart_drain_and_kill().await
+    async fn topic_aliases_for_persistent_sessions_are_caught() -> Result<()> {
+        let broken = format!("{DEFAULTS}[limits]\ntopic_alias_maximum = 32\n");
+        let mut fleet = Fleet::start(&[Library::PahoJava], 3, &broken).await?;
+        expect_caught(
+            fleet.restart_drain_and_kill().await,
+            &["has lost the accepted messages"],
+        )
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -170,12 +171,11 @@ mod libraries {
         ),
         ignore = "needs haproxy, mosquitto_pub, mosquitto-recent and java-clients"
     )]
-    async fn refusing_control_characters_keeps_strict_libraries_going() -> Result<()> {
-        let config = "[mqtt]\ncontrol_characters = 'refuse'\n";
-        let mut fleet = Fleet::start(&STRICT, 1, config).await?;
+    async fn a_control_character_stops_no_strict_library() -> Result<()> {
+        let mut fleet = Fleet::start(&STRICT, 1, DEFAULTS).await?;
         let codes = fleet.publish_to_all("meter\r").await?;
-        ensure!(codes.iter().all(|code| *code as u8 >= 0x80), "{codes:?}");
-        fleet.expect_all_messages("the refusal").await
+        ensure!(codes.iter().all(|code| !code.is_error()), "{codes:?}");
+        fleet.expect_all_messages("the message").await
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

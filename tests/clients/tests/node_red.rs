@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message, example};
 
-use crate::support::{NodeRed, retained_becomes};
+use crate::support::{NodeRed, retained_becomes, script};
 
 const STATUS: &str = "thermostat/status";
 
@@ -60,6 +60,26 @@ async fn the_recipe_of_the_manual_gets_what_was_published_while_node_red_was_sto
             "a message was repeated:\n{log}"
         );
         node_red.stop().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(missing = "node-red", ignore = "needs node-red")]
+async fn inputs_that_overlap_both_get_the_message() -> Result<()> {
+    let broker = Broker::start(BrokerOptions::default())?;
+    let mut door = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("door")).await?;
+    door.publish(Message::new("house/door", "closed").qos(1).retain())
+        .await?;
+    let flow = std::fs::read_to_string(script("overlapping_inputs.json"))?;
+    let node_red = NodeRed::with_flow(broker.mqtt_addr(), &flow)?;
+    // The retained message shows that an input has subscribed.
+    for input in ["door", "house"] {
+        node_red.logged(&format!("{input} got closed")).await?;
+    }
+    door.publish(Message::new("house/door", "open").qos(1)).await?;
+    for input in ["door", "house"] {
+        node_red.logged(&format!("{input} got open")).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An attempt to connect that its device has given up never closes the device's next connection.
+//! An attempt to connect that its device has given up harms neither its next connection nor its session.
 //! These tests need real sockets: unlike a pipe, a socket reports its end only at a later event.
 
 use std::time::Duration;
@@ -88,6 +88,25 @@ async fn an_ended_stream_is_answered_only_if_it_closes_no_connection() -> Result
             is_answered(&cluster, listener, "alone").await?,
             "{listener:?} got no CONNACK"
         );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ended_stream_does_not_delete_the_session_of_a_sleeping_device() -> Result<()> {
+    let cluster = Cluster::start(ClusterOptions::default())?;
+    for node in [0, 1] {
+        let name = format!("sleeper-{node}");
+        for is_back in [false, true] {
+            let mut device = Client::open(cluster.mqtt_addr(node)).await?;
+            let connack = device.handshake(ConnectOptions::v5(&name).persistent()).await?;
+            ensure!(connack.session_present == is_back, "{name}: {connack:?}");
+            device.disconnect().await?;
+            ensure!(
+                !is_answered(&cluster, Listener::Tcp, &name).await?,
+                "{name} was replaced"
+            );
+        }
     }
     Ok(())
 }

@@ -76,3 +76,42 @@ async fn a_will_that_is_asked_for_or_on_another_topic_does_not_wait() -> Result<
     ensure!(ctl(&cluster, 1, &deleting)?.status.success());
     expect_text(&mut watcher, "deleted").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_will_does_not_replace_the_status_of_a_device_with_a_new_id() -> Result<()> {
+    let cluster = three_of(3, &config("3s"))?;
+    let mut watcher = client(&cluster, 1, "watcher").await?;
+    subscribe(&mut watcher, "status/#", 1).await?;
+    let status = |text: &str| Message::new("status/lamp", text.to_owned()).qos(1).retain();
+    let lamp = |id: &str| ConnectOptions::v311(id).will(status("offline"));
+    drop(Client::connect(cluster.mqtt_addr(0), lamp("first")).await?);
+    let shown = || cluster.admin_get(1, "/api/v1/clients/first").unwrap_or_default();
+    wait_for(async || shown().contains(r#""connected":false"#), LIMIT).await?;
+
+    let mut second = Client::connect(cluster.mqtt_addr(2), lamp("second")).await?;
+    second.publish(status("online")).await?;
+    expect_text(&mut watcher, "online").await?;
+
+    // The first will is due before this one.
+    drop(Client::connect(cluster.mqtt_addr(1), device("last")).await?);
+    expect_text(&mut watcher, "last").await?;
+    let mut newcomer = client(&cluster, 0, "newcomer").await?;
+    subscribe(&mut newcomer, "status/lamp", 1).await?;
+    expect_text(&mut newcomer, "online").await?;
+
+    drop(second);
+    expect_text(&mut watcher, "offline").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_will_delay_is_kept() -> Result<()> {
+    let cluster = three()?;
+    let will = Message::new("status/meter", "offline");
+    let meter = ConnectOptions::v5("meter")
+        .persistent()
+        .delayed_will(will, 172_800);
+    let _meter = Client::connect(cluster.mqtt_addr(0), meter).await?;
+    let shown = || cluster.admin_get(0, "/api/v1/clients/meter").unwrap_or_default();
+    wait_for(async || shown().contains(r#""delay_s":172800"#), LIMIT).await?;
+    Ok(())
+}

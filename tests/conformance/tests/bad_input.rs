@@ -220,7 +220,8 @@ async fn too_many_user_properties_are_refused() -> Result<()> {
         })
     };
     client.publish(with(10)).await?;
-    client.send_publish(with(11)).await?;
+    ensure!(client.publish(with(11)).await? == ReasonCode::QuotaExceeded);
+    client.send_publish(with(11).qos(0)).await?;
     client.expect_disconnect(ReasonCode::QuotaExceeded).await?;
     Client::connect(broker.mqtt_addr(), ConnectOptions::v5("another"))
         .await

@@ -8,35 +8,136 @@ use mqtt_codec::ReasonCode;
 
 use crate::common::*;
 
+const ALIASES_FOR_ALL: &str = "[limits]\ntopic_alias_maximum = 32";
+
+#[tokio::test]
+async fn by_default_only_a_client_that_never_repeats_is_offered_aliases() -> Result<()> {
+    let options = || ConnectOptions::v5(unique("service"));
+    let clean = connected(options()).await?;
+    ensure!(clean.connack().properties.topic_alias_maximum == Some(32));
+    for options in [
+        options().persistent(),
+        options().resume(),
+        options().session_expiry(60),
+    ] {
+        let mut client = connected(options).await?;
+        ensure!(client.connack().properties.topic_alias_maximum.is_none());
+        client
+            .send_publish(Message::new("a", "x").qos(1).topic_alias(1))
+            .await?;
+        client.expect_disconnect(ReasonCode::TopicAliasInvalid).await?;
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_repeat_with_an_old_alias_is_refused_and_its_connection_goes_on() -> Result<()> {
-    let topic = unique("readings");
-    let mut office = subscriber(&topic, 2).await?;
-    let options = ConnectOptions::v5(unique("service")).persistent();
-    let mut service = connected(options.clone()).await?;
-    let stored = Message::new(&topic, "stored").topic_alias(1).qos(2).packet_id(9);
+    let broker = with_config(ALIASES_FOR_ALL)?;
+    let connect = |options| Client::connect(broker.mqtt_addr(), options);
+    let mut office = connect(ConnectOptions::v5("office")).await?;
+    office.subscribe("readings", 2).await?;
+    let options = ConnectOptions::v5("service").persistent();
+    let mut service = connect(options.clone()).await?;
+    let stored = Message::new("readings", "stored")
+        .topic_alias(1)
+        .qos(2)
+        .packet_id(9);
     let stored_id = service.send_publish(stored).await?.expect("QoS 2 has an id");
     service.expect_pubrec(stored_id).await?;
     service.disconnect().await?;
 
-    let mut service = connected(options).await?;
+    let mut service = connect(options).await?;
     let repeat = Message::by_alias(1, "stored").qos(2).packet_id(9).dup();
     ensure!(service.publish(repeat).await? == ReasonCode::Success);
     expect_text(&mut office, "stored").await?;
     for (alias, qos) in [(1, 1), (1, 2), (u16::MAX, 1)] {
-        let code = service.publish(Message::by_alias(alias, "open").qos(qos)).await?;
+        let code = service
+            .publish(Message::by_alias(alias, "open").qos(qos).dup())
+            .await?;
         ensure!(
             code == ReasonCode::TopicNameInvalid,
             "alias {alias}, QoS {qos}: {code:?}"
         );
     }
     // The limit on aliases may have been lowered since the first attempt.
-    let named = Message::new(&topic, "named").topic_alias(u16::MAX).qos(1);
-    ensure!(service.publish(named).await? == ReasonCode::Success);
+    let named = Message::new("readings", "named").topic_alias(u16::MAX).qos(1);
+    ensure!(service.publish(named.dup()).await? == ReasonCode::Success);
     expect_text(&mut office, "named").await?;
-    // A message with QoS 0 is never a repeat.
-    service.send_publish(Message::by_alias(1, "new")).await?;
-    service.expect_disconnect(ReasonCode::ProtocolError).await?;
+    let has_alarm = async || {
+        let overview = broker.admin_get("/api/v1/overview").unwrap_or_default();
+        overview.contains("Messages are dropped: unknown_alias")
+    };
+    harness::wait_for(has_alarm, Duration::from_secs(30)).await
+}
+
+#[tokio::test]
+async fn an_unknown_alias_in_a_message_that_is_no_repeat_ends_the_connection() -> Result<()> {
+    let broker = with_config(ALIASES_FOR_ALL)?;
+    let options = ConnectOptions::v5("service").persistent();
+    let unknown = || Message::by_alias(1, "x");
+    for (message, code) in [
+        // The first connection finds no session, so it has nothing to repeat.
+        (unknown().qos(1).dup(), ReasonCode::ProtocolError),
+        (unknown(), ReasonCode::ProtocolError),
+        (unknown().qos(1), ReasonCode::ProtocolError),
+        (unknown().qos(2), ReasonCode::ProtocolError),
+        (
+            Message::new("a", "x").topic_alias(33).qos(1),
+            ReasonCode::TopicAliasInvalid,
+        ),
+    ] {
+        let mut service = Client::connect(broker.mqtt_addr(), options.clone()).await?;
+        service.send_publish(message).await?;
+        service.expect_disconnect(code).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_beyond_a_limit_is_refused_and_its_connection_goes_on() -> Result<()> {
+    let topic = unique("readings");
+    let mut office = subscriber(&format!("{topic}/#"), 2).await?;
+    let with_properties = |count| {
+        (0..count).fold(Message::new(&topic, "properties"), |message, _| {
+            message.user_property("", "")
+        })
+    };
+    let long = format!("{topic}/{}", "ü".repeat(2000));
+    let deep = format!("{topic}/{}", too_deep());
+    for is_persistent in [false, true] {
+        let mut service =
+            connected(ConnectOptions::v5(unique("service")).persistent_if(is_persistent)).await?;
+        for qos in [1, 2] {
+            for (message, expected) in [
+                (Message::new(&long, "long"), ReasonCode::TopicNameInvalid),
+                (Message::new(&deep, "deep"), ReasonCode::TopicNameInvalid),
+                (with_properties(65), ReasonCode::QuotaExceeded),
+            ] {
+                let code = service.publish(message.qos(qos)).await?;
+                ensure!(code == expected, "QoS {qos}: {code:?}");
+            }
+            service.publish(with_properties(64).qos(qos)).await?;
+            let received = expect_text(&mut office, "properties").await?;
+            ensure!(received.publication.properties().user_properties.len() == 64);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_alias_of_a_refused_topic_is_refused_too() -> Result<()> {
+    let mut service = client("service").await?;
+    for topic in ["ü".repeat(2000), too_deep()] {
+        service
+            .publish(Message::new(&unique("earlier"), "x").topic_alias(1).qos(1))
+            .await?;
+        for message in [
+            Message::new(&topic, "x").topic_alias(1),
+            Message::by_alias(1, "x"),
+        ] {
+            ensure!(service.publish(message.qos(1)).await? == ReasonCode::TopicNameInvalid);
+        }
+    }
     Ok(())
 }
 

@@ -129,11 +129,13 @@ async fn mqtt_3_3_4_3_subscription_identifiers_come_with_the_message() -> Result
 /// If overlapping subscriptions result in one copy, it carries all their subscription identifiers.
 #[tokio::test]
 async fn mqtt_3_3_4_4_one_copy_carries_all_subscription_identifiers() -> Result<()> {
+    let broker = with_config("[mqtt]\ncopy_per_subscription_identifier = false")?;
+    let mut publisher = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("publisher")).await?;
     let topic = unique("ids");
     let name = format!("{topic}/a");
     for (qos, persistent) in [(0, false), (1, false), (2, false), (1, true)] {
         let options = ConnectOptions::v5(unique("ids"));
-        let mut client = connected(options.persistent_if(persistent)).await?;
+        let mut client = Client::connect(broker.mqtt_addr(), options.persistent_if(persistent)).await?;
         client
             .subscribe_with(&name, subscription_options(qos), Some(1))
             .await?;
@@ -149,7 +151,7 @@ async fn mqtt_3_3_4_4_one_copy_carries_all_subscription_identifiers() -> Result<
         client
             .subscribe_with(&format!("{topic}/b"), subscription_options(qos), Some(9))
             .await?;
-        publish(Message::new(&name, "x").qos(qos)).await?;
+        publisher.publish(Message::new(&name, "x").qos(qos)).await?;
         let received = client.receive().await?;
         let mut ids: Vec<u32> = received.subscription_ids.to_vec();
         ids.sort_unstable();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use harness::{ConnectOptions, Message};
+use harness::{Client, ConnectOptions, Message};
 use mqtt_codec::{Packet, Publish, ReasonCode};
 
 use crate::common::*;
@@ -131,13 +131,14 @@ async fn mqtt_3_3_2_6_the_remaining_expiry_interval_is_passed_on() -> Result<()>
 /// Topic aliases last as long as the connection on which they were set.
 #[tokio::test]
 async fn mqtt_3_3_2_7_aliases_do_not_outlive_the_connection() -> Result<()> {
-    let (id, topic) = (unique("alias"), unique("alias"));
-    let mut first = connected(ConnectOptions::v5(&id).persistent()).await?;
+    let broker = with_config("[limits]\ntopic_alias_maximum = 32")?;
+    let connect = || Client::connect(broker.mqtt_addr(), ConnectOptions::v5("alias").persistent());
+    let mut first = connect().await?;
     first
-        .publish(Message::new(&topic, "sets it").qos(1).topic_alias(1))
+        .publish(Message::new("a", "sets it").qos(1).topic_alias(1))
         .await?;
     drop(first);
-    let mut second = connected(ConnectOptions::v5(&id).persistent()).await?;
+    let mut second = connect().await?;
     second.send_publish(Message::by_alias(1, "x")).await?;
     second
         .expect_disconnect(ReasonCode::ProtocolError)
@@ -424,4 +425,34 @@ async fn forwarded(message: impl Fn(&str) -> Message) -> Result<bytes::Bytes> {
 
 fn contains(frame: &[u8], part: &[u8]) -> bool {
     frame.windows(part.len()).any(|window| window == part)
+}
+
+#[tokio::test]
+async fn a_message_with_the_expiry_0_reaches_only_connected_subscribers() -> Result<()> {
+    let (away_id, worker_id, topic) = (unique("away"), unique("worker"), unique("now"));
+    let group = format!("$share/{}/{topic}", unique("group"));
+    for (id, filter) in [(&away_id, &topic), (&worker_id, &group)] {
+        let mut away = connected(ConnectOptions::v5(id).persistent()).await?;
+        away.subscribe(filter, 2).await?;
+        away.disconnect().await?;
+    }
+    let mut clean = subscriber(&topic, 2).await?;
+    let mut kept = connected(ConnectOptions::v5(unique("kept")).persistent()).await?;
+    kept.subscribe(&topic, 2).await?;
+    // The QoS 2 messages of a persistent session pass through an outbox.
+    let mut publisher = connected(ConnectOptions::v5(unique("publisher")).persistent()).await?;
+    for qos in 0..=2 {
+        let message = Message::new(&topic, "now").qos(qos).retain().expiry(0);
+        publisher.publish(message).await?;
+        for client in [&mut clean, &mut kept] {
+            let received = expect_text(client, "now").await?;
+            let interval = received.publication.message_expiry_interval();
+            ensure!(received.qos as u8 == qos && interval == Some(0), "{received:?}");
+        }
+    }
+    for id in [&away_id, &worker_id] {
+        let mut back = connected(ConnectOptions::v5(id).persistent()).await?;
+        back.expect_no_publish(MOMENT).await?;
+    }
+    subscriber(&topic, 1).await?.expect_no_publish(MOMENT).await
 }

@@ -244,8 +244,8 @@ async fn the_default_expiry_spares_retained_messages_and_those_with_their_own() 
 }
 
 #[tokio::test]
-async fn each_identifier_can_get_a_copy_of_its_own() -> Result<()> {
-    let broker = with_config("[mqtt]\ncopy_per_subscription_identifier = true")?;
+async fn each_identifier_gets_a_copy_of_its_own() -> Result<()> {
+    let broker = with_config("")?;
     let mut door = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("door")).await?;
     for is_persistent in [false, true] {
         let options = ConnectOptions::v5("flow")

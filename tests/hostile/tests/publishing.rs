@@ -11,11 +11,12 @@ async fn newcomer(scene: &Scene, options: ConnectOptions) -> Result<Client> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topics_above_the_limits_end_the_connection() -> Result<()> {
+async fn topics_above_the_limits_are_refused() -> Result<()> {
     let scene = Scene::begin("").await?;
     for topic in [["a"; 129].join("/"), "/".repeat(65_000), "x".repeat(1025)] {
         let mut client = newcomer(&scene, ConnectOptions::v5("deep")).await?;
-        client.send_publish(Message::new(&topic, "x").qos(1)).await?;
+        ensure!(client.publish(Message::new(&topic, "x").qos(1)).await? == ReasonCode::TopicNameInvalid);
+        client.send_publish(Message::new(&topic, "x")).await?;
         client.drain_until_closed().await?;
         let mut client = newcomer(&scene, ConnectOptions::v5("deep")).await?;
         let refused = client.subscribe(&topic, 0).await;

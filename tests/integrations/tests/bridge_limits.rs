@@ -112,7 +112,6 @@ async fn accept_with(listener: &TcpListener, answer: Option<ConnAck>) -> Result<
 async fn from_client(peer: &mut Client) -> Result<Packet> {
     let limits = mqtt_codec::DecodeLimits {
         packet_size_max: 4096,
-        topic_levels_max: 16,
         user_properties_max: 16,
     };
     let mut frame = peer.receive_frame().await?.unwrap_or_default();

@@ -11,6 +11,7 @@ use crate::support::Api;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const BROKEN: &str = "meters/17\r";
+const ENCODED: &str = "meters/17%0D";
 const DROPPED: &str = "flotilla_messages_dropped_total{reason=\"control_characters\"}";
 const REFUSE: &str = "[mqtt]\ncontrol_characters = 'refuse'\n";
 
@@ -25,13 +26,13 @@ async fn expect_topic(client: &mut Client, topic: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn by_default_such_a_message_is_delivered_and_an_alarm_names_its_publisher() -> Result<()> {
+async fn by_default_such_a_message_is_encoded_and_an_alarm_names_its_publisher() -> Result<()> {
     let broker = Broker::with_config("")?;
     let mut office = connect(&broker, ConnectOptions::v5("office")).await?;
     office.subscribe("meters/#", 1).await?;
     let mut meter = connect(&broker, ConnectOptions::v311("meter-17")).await?;
     meter.publish(Message::new(BROKEN, "7").qos(1)).await?;
-    expect_topic(&mut office, BROKEN).await?;
+    expect_topic(&mut office, ENCODED).await?;
     let api = Api::at(broker.admin_addr());
     let is_named = |alarm: &serde_json::Value| {
         let alarm = alarm.to_string();
@@ -42,6 +43,64 @@ async fn by_default_such_a_message_is_delivered_and_an_alarm_names_its_publisher
         overview["alarms"].as_array().into_iter().flatten().any(is_named)
     };
     wait_for(has_alarm, LIMIT).await.context("the alarm")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_messages_and_properties_are_encoded_too() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let sessions = [("queue", "meters/#"), ("worker", "$share/g/meters/#")];
+    for (id, filter) in sessions {
+        let mut client = connect(&broker, ConnectOptions::v5(id).persistent()).await?;
+        client.subscribe(filter, 1).await?;
+        client.disconnect().await?;
+    }
+    let message = |topic, end: &str| {
+        Message::new(topic, "7\r\n")
+            .content_type(&format!("text{end}"))
+            .response_topic(&format!("answers{end}"))
+            .correlation_data(b"\r")
+            .user_property(&format!("name{end}"), &format!("value{end}"))
+    };
+    let mut meter = connect(&broker, ConnectOptions::v5("meter")).await?;
+    meter.publish(message(BROKEN, "\n").qos(1).retain()).await?;
+
+    let mut viewer = connect(&broker, ConnectOptions::v5("viewer")).await?;
+    viewer.subscribe("meters/+", 1).await?;
+    let mut clients = vec![viewer];
+    for (id, _) in sessions {
+        clients.push(connect(&broker, ConnectOptions::v5(id).persistent()).await?);
+    }
+    let expected = message(ENCODED, "%0A").build().publication;
+    for mut client in clients {
+        let received = client.receive().await?.publication;
+        ensure!(received.topic() == expected.topic(), "{received:?}");
+        ensure!(received.properties() == expected.properties(), "{received:?}");
+        ensure!(received.payload() == expected.payload(), "{received:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_whose_filter_has_such_text_gets_it_unchanged() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let options = ConnectOptions::v311("device").persistent();
+    let mut device = connect(&broker, options.clone()).await?;
+    device.subscribe(BROKEN, 1).await?;
+    let mut office = connect(&broker, ConnectOptions::v5("office")).await?;
+    office.publish(Message::new(BROKEN, "live")).await?;
+    expect_topic(&mut device, BROKEN).await?;
+    device.disconnect().await?;
+    office.publish(Message::new(BROKEN, "queued").qos(1)).await?;
+    expect_topic(&mut connect(&broker, options).await?, BROKEN).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_allow_every_client_gets_such_text_unchanged() -> Result<()> {
+    let broker = Broker::with_config(REFUSE.replace("refuse", "allow"))?;
+    let mut office = connect(&broker, ConnectOptions::v5("office")).await?;
+    office.subscribe("meters/#", 1).await?;
+    office.publish(Message::new(BROKEN, "7")).await?;
+    expect_topic(&mut office, BROKEN).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! Guarantees of a cluster under random faults. One module for each guarantee.
 
+mod abandoned;
 mod broadcasts;
 mod checkpoints;
 mod clean_starts;

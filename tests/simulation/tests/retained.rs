@@ -1,7 +1,8 @@
 //! A new subscriber on any node gets the last retained message that was acknowledged before, or a
-//! later one. An existing subscriber ends on the retained message.
+//! later one. An existing subscriber ends on the retained message. No value follows a newer one.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -156,5 +157,84 @@ fn two_locks_on_one_topic_are_caught() {
         let mut options = sound(seed, 7500);
         options.faults.grants_all_topic_locks = true;
         run(&options, async |world| contest(&world, 7).await)
+    });
+}
+
+/// A meter publishes a rising number as a retained message, in bursts and singly. Meanwhile clients
+/// on all nodes subscribe twice, with clean and with persistent sessions.
+async fn subscribe_to_busy_topic(world: &World) -> Result<()> {
+    const VISITS: usize = 8;
+    world.settled(START).await?;
+    let mut random = SmallRng::seed_from_u64(world.options.seed);
+    for node in world.nodes() {
+        let delay = Duration::from_millis(random.random_range(2..20));
+        world.fault(Fault::SlowLink(node, 1 + node % world.options.nodes, delay));
+    }
+    let reading = |number| {
+        Message::new("meter", promises::payload_of(number))
+            .qos(1)
+            .retain()
+    };
+    let mut meter = connect_at_last(1, ConnectOptions::v5("meter")).await?;
+    meter.publish(reading(0)).await?;
+    let is_over = AtomicBool::new(false);
+    let counting = async {
+        let mut next = 1;
+        while !is_over.load(Relaxed) {
+            let first = next;
+            next += random.random_range(1..6u64);
+            meter.publish_pipelined((first..next).map(reading)).await?;
+        }
+        anyhow::Ok(())
+    };
+    let visiting = async {
+        let visits = world.nodes().map(async |node| {
+            for visit in 0..VISITS {
+                let options = ConnectOptions::v5(format!("reader {node} {visit}"));
+                read_rising(node, options.persistent_if(visit % 2 == 1)).await?;
+            }
+            anyhow::Ok(())
+        });
+        let visited = futures_util::future::try_join_all(visits).await;
+        is_over.store(true, Relaxed);
+        visited
+    };
+    futures_util::future::try_join(counting, visiting).await.map(drop)
+}
+
+/// Checks that the numbers never go back. The second SUBSCRIBE must not cost one either.
+async fn read_rising(node: usize, options: ConnectOptions) -> Result<()> {
+    const READINGS: usize = 20;
+    let mut reader = connect_at_last(node, options).await?;
+    let mut seen = Vec::new();
+    for _ in 0..2 {
+        reader.subscribe("meter", 1).await?;
+        for _ in 0..READINGS {
+            let reading = reader.receive().await?;
+            seen.extend(promises::number_of(reading.publication.payload_slice()));
+        }
+    }
+    ensure!(seen.is_sorted(), "a value follows a newer one: {seen:?}");
+    let has_gap = seen[READINGS..].windows(2).any(|pair| pair[1] > pair[0] + 1);
+    ensure!(!has_gap, "a value is missing: {seen:?}");
+    reader.unsubscribe(&["meter"]).await?;
+    Ok(())
+}
+
+#[test]
+fn no_value_follows_a_newer_retained_one() {
+    for_seeds("no_value_follows_a_newer_retained_one", |seed| {
+        run(&sound(seed, 7800), async |world| {
+            subscribe_to_busy_topic(&world).await
+        })
+    });
+}
+
+#[test]
+fn a_retained_value_that_overtakes_earlier_ones_is_caught() {
+    is_caught("follows a newer one", |seed| {
+        let mut options = sound(seed, 7800);
+        options.faults.overtakes_routing = true;
+        run(&options, async |world| subscribe_to_busy_topic(&world).await)
     });
 }

@@ -114,7 +114,9 @@ choice! {
 choice! {
     /// Treatment of messages with text that MQTT allows a receiver to close its connection for.
     pub enum ControlCharacters {
-        /// They are delivered, and raise an alarm.
+        /// They are delivered with that text percent-encoded.
+        Encode = "encode",
+        /// They are delivered unchanged.
         Allow = "allow",
         /// They are refused.
         Refuse = "refuse",

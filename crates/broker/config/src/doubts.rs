@@ -35,8 +35,8 @@ impl Config {
             ),
             (
                 "will_delay_max",
-                Some(self.limits.will_delay_max),
-                "every will is published at once. Write a long time such as \"3650d\"",
+                self.limits.will_delay_max,
+                "every will is published at once. Remove the key",
             ),
         ] {
             if value == Some(TimeSpan::ZERO) {

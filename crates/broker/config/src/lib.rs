@@ -249,8 +249,11 @@ section! {
         in_flight_min: u16 = 20, 1 => 65_535;
         /// Topic aliases that a client may use (Topic Alias Maximum in CONNACK), and that the
         /// broker uses at most when it sends to a client. 0: none.
-        topic_alias_maximum: u16 = 32, 0 => 65_535;
-        /// User properties in one packet. More close the connection with 0x97 (quota exceeded).
+        /// Not set: 32, but a client may use them only with Clean Start and a session expiry of 0.
+        /// Paho for Java loses messages if it has aliases in a persistent session.
+        topic_alias_maximum: Option<u16> = None, 0 => 65_535;
+        /// User properties in one packet. More are refused with 0x97 (quota exceeded): in PUBACK or
+        /// PUBREC for a message with QoS 1 or 2, and otherwise by closing the connection.
         user_properties_max: u16 = 64, 0 => 65_535;
         /// Length of a client identifier in bytes. Longer ones are refused with 0x85 (client
         /// identifier not valid).
@@ -262,7 +265,8 @@ section! {
         /// days are ended, until they hold a tenth.
         session_expiry_max: Option<TimeSpan> = None, TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_294);
         /// Longest will delay interval. Longer ones are reduced to this.
-        will_delay_max: TimeSpan = TimeSpan::from_days(1), TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_294);
+        /// Not set: a will waits as long as its client asks, or until its session ends.
+        will_delay_max: Option<TimeSpan> = None, TimeSpan::ZERO => TimeSpan::from_secs(4_294_967_294);
         /// Longest keep alive, in whole seconds (Server Keep Alive in CONNACK). 0s: the client's
         /// choice, including none.
         keep_alive_max: TimeSpan = TimeSpan::ZERO, TimeSpan::ZERO => TimeSpan::from_secs(65_535);
@@ -356,7 +360,7 @@ section! {
         /// Whether a client with overlapping subscriptions gets one copy of a message for each of
         /// their identifiers, up to 32. Otherwise it gets one copy with all identifiers, which
         /// Node-RED discards.
-        copy_per_subscription_identifier: bool = false;
+        copy_per_subscription_identifier: bool = true;
         /// Message Expiry Interval of messages that have none, which includes all from MQTT 3. They
         /// then expire in queues, streams, and the backlogs of workers and integrations. Those with
         /// RETAIN never get it. 0s: none.
@@ -408,10 +412,10 @@ section! {
         fault_codes_for: Vec<String> = Vec::new();
         /// Treatment of control characters and Unicode non-characters in the topics and properties
         /// of messages. Some libraries close their connection at such a message, and get it again
-        /// for ever. `allow` raises an alarm. `refuse` refuses new messages, and drops stored ones
-        /// instead of sending them.
+        /// for ever. `encode` sends them percent-encoded, as `%0D`, and `allow` unchanged. `refuse`
+        /// refuses new messages, and drops stored ones instead of sending them. All raise an alarm.
         #[marks(Reloadable)]
-        control_characters: ControlCharacters = ControlCharacters::Allow;
+        control_characters: ControlCharacters = ControlCharacters::Encode;
         /// Time for which a will on `will_grace_topics` waits. It is dropped if the same user
         /// connects with the same client id meanwhile, even with a clean session. This departs from
         /// the standard. 0s: no grace.

@@ -26,7 +26,7 @@ pub use shard::{
     ApplyContext, BeforeRewind, Block, DeadLetters, DropReason, DropReceiver, Effect, EndReason, EntryKind,
     FORGOTTEN_AFTER_MS, Footprint, ForgottenSession, GrowingQueue, Item, MessageCopy, MessageId,
     OUTBOX_BATCH_MAX, OutboxBody, OutboxItem, OutboxMarks, OwnedSession, Partition, PendingTimer, QueueItem,
-    REFERENCE_BYTES, Receipt, SessionCopy, SessionView, ShardState, StreamDrop, TenantKey, is_other_user,
-    source_number, space_of,
+    REFERENCE_BYTES, Receipt, SessionCopy, SessionView, ShardState, StreamDrop, TenantKey, is_later,
+    is_other_user, source_number, space_of,
 };
 pub use spread::{copies, spread, spread_around};

@@ -11,6 +11,12 @@ pub const RENEWED_BARS: u32 = 10;
 pub const HARMLESS_REWINDS: u32 = 10;
 /// Queues grow with the room and record their gaps, and unfinished work is not deleted to make room.
 pub const KEPT_MESSAGES: u32 = 10;
+/// Retained messages and wills with a grace have a time, and leaders answer `AwaitRouted`.
+pub const DATED_VALUES: u32 = 10;
+/// A message with the expiry 0 is queued only for connected sessions, and is not retained.
+pub const ZERO_EXPIRY: u32 = 10;
+/// The CONNECTs of a client id take effect in the order of their arrival.
+pub const ORDERED_CONNECTS: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

@@ -3,11 +3,13 @@
 use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Connect, DiscardWill, Disconnect, EndSession, NodeDown, RestoreSession, WakeDormant, Will,
+    Connect, DiscardWill, Disconnect, EndSession, NodeDown, Publication, RestoreSession, Retain, WakeDormant,
+    Will,
 };
 use cluster_state::Effect;
+use cluster_state::shard::OutboxBody;
 
-use crate::common::{NEVER_S, NODE, Shard, clean, disconnect, persistent, subscription, will};
+use crate::common::{NEVER_S, NODE, Shard, clean, disconnect, message, persistent, subscription, will};
 
 const GRACE_S: u32 = 10;
 /// Sessions that end at once, during the grace, after it, and never.
@@ -207,4 +209,89 @@ fn a_restored_will_waits_from_its_release_on_unless_it_is_discarded_or_its_clien
         assert_eq!(connected.session_present, expiry_s != 0);
         assert!(published_at(&mut shard).is_empty(), "{expiry_s}");
     }
+}
+
+fn status(publisher: &str, payload: &str) -> Publication {
+    Publication {
+        retain: true,
+        publisher: publisher.into(),
+        ..message("status", payload, 1)
+    }
+}
+
+/// Returns false if the topic has kept its message.
+fn store(shard: &mut Shard, publication: Publication) -> bool {
+    let retain = Retain {
+        publication: Some(publication),
+        ..Retain::default()
+    };
+    !matches!(shard.apply(Command::Retain(retain)), Response::Done(done) if done.existed == [true])
+}
+
+/// The retained will of a client after its grace. Its connection was lost at this time.
+fn will_after_grace(shard: &mut Shard, client: &str, lost_at_ms: u64) -> Publication {
+    let will = Will {
+        publication: Some(status(client, "offline")),
+        grace_s: GRACE_S,
+        ..Will::default()
+    };
+    let connect = Connect {
+        will: Some(will),
+        ..clean(client)
+    };
+    let epoch = shard.connect_with(connect).epoch;
+    shard.apply(Command::Disconnect(Disconnect {
+        publish_will: true,
+        lost_at_ms,
+        ..disconnect(client, epoch)
+    }));
+    shard.restart();
+    shard.tick_after_s(GRACE_S.into());
+    match shard.state.outbox().last().map(|item| item.body) {
+        Some(OutboxBody::Will(will, _)) => *will,
+        other => panic!("{other:?} is no will"),
+    }
+}
+
+#[test]
+fn a_will_that_has_waited_yields_only_to_a_later_value_of_another_client() {
+    for (publisher, is_later, is_replaced) in
+        [("new", true, false), ("new", false, true), ("old", true, true)]
+    {
+        let mut shard = Shard::new();
+        store(&mut shard, status(publisher, "online"));
+        let lost_at_ms = if is_later { shard.now_ms - 1 } else { shard.now_ms };
+        let will = will_after_grace(&mut shard, "old", lost_at_ms);
+        assert_eq!(store(&mut shard, will), is_replaced, "{publisher}, {is_later}");
+    }
+}
+
+#[test]
+fn a_device_may_have_returned_before_its_node_is_declared_down() {
+    for (earlier_s, is_replaced) in [(5, false), (60, true)] {
+        let mut shard = Shard::new();
+        store(&mut shard, status("new", "online"));
+        shard.tick_after_s(earlier_s);
+        let will = will_after_grace(&mut shard, "old", 0);
+        assert_eq!(store(&mut shard, will), is_replaced, "{earlier_s}");
+    }
+}
+
+#[test]
+fn wills_on_one_topic_do_not_keep_each_other_out() {
+    let mut shard = Shard::new();
+    let lost_at_ms = shard.now_ms;
+    for client in ["a", "b"] {
+        let will = will_after_grace(&mut shard, client, lost_at_ms);
+        assert!(store(&mut shard, will), "{client}");
+    }
+}
+
+#[test]
+fn a_will_of_an_earlier_protocol_replaces_any_value() {
+    let mut shard = Shard::new();
+    shard.protocol = 0;
+    store(&mut shard, status("new", "online"));
+    let will = will_after_grace(&mut shard, "old", 1);
+    assert!(store(&mut shard, will));
 }

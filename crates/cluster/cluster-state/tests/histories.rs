@@ -124,6 +124,10 @@ fn connect() -> impl Strategy<Value = Command> {
                     existing_only,
                     release_max,
                     window: release_max,
+                    // An age, which `run` converts to a time.
+                    arrived_ms: messages * 20,
+                    is_abandoned: bytes == 8 && drop_oldest,
+                    is_retry: closed_epoch.is_none(),
                 })
             },
         )
@@ -413,7 +417,7 @@ fn command() -> impl Strategy<Value = Command> {
                 client, epoch, publish_will, session_expiry_s, sent_before,
                 hand_over: if publish_will { vec!["$share/g/t".into()] } else { Vec::new() },
                 reason: 3, reason_code: session_expiry_s, is_discarded: publish_will,
-                will_grace_s: sent_before.map(|number| number as u32 % 3),
+                will_grace_s: sent_before.map(|number| number as u32 % 3), lost_at_ms: 0,
             })
         ),
         4 => (owner(), prop::collection::vec(subscription(), 0..3)).prop_map(
@@ -577,6 +581,9 @@ fn run(steps: &[Step], restarts: bool) -> Shard {
         let mut command = command.clone();
         with_latest_epoch(&mut command, &epochs, number % 7 == 0);
         with_expiry(&mut command, shard.now_ms);
+        if let Command::Connect(connect) = &mut command {
+            connect.arrived_ms = shard.now_ms - connect.arrived_ms;
+        }
         let client = match &command {
             Command::Connect(connect) => Some(connect.client.clone()),
             _ => None,

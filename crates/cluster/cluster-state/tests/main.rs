@@ -4,6 +4,7 @@
 mod absence;
 mod access;
 mod announcements;
+mod arrivals;
 mod backup;
 mod cancellations;
 mod charges;

@@ -577,3 +577,20 @@ fn expiring(shard: &Shard, payload: &str, seconds: u64) -> Publication {
         ..message("a", payload, 1)
     }
 }
+
+#[test]
+fn a_message_with_the_expiry_0_is_queued_only_for_connected_sessions() {
+    for (protocol, kept) in [(cluster_state::protocol::ZERO_EXPIRY, 0), (0, 1)] {
+        let mut shard = Shard::new();
+        shard.protocol = protocol;
+        shard.subscriber("here", "a", 1);
+        let epoch = shard.subscriber("away", "a", 1);
+        shard.disconnect("away", epoch);
+        shard.append(Publication {
+            has_zero_expiry: true,
+            expires_at_ms: shard.now_ms + 5000,
+            ..message("a", "now", 1)
+        });
+        assert_eq!((shard.queue("here").len(), shard.queue("away").len()), (1, kept));
+    }
+}

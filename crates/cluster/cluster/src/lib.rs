@@ -57,7 +57,7 @@ pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::shard::TenantKey;
 pub use cluster_state::{
     DropReason, DropReceiver, EndReason, Fences, Item, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
-    SettingDifference, is_other_user, shard_of, source_number,
+    SettingDifference, is_later, is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;
 pub use membership::{Blocker, is_surplus_pod};

@@ -371,7 +371,7 @@ impl Will {
             }
         }
         let forwarded = forwarded.finish(reader.frame(), section);
-        let topic = reader.topic(&context.limits, false)?;
+        let topic = reader.topic(false)?;
         let payload = reader.bytes()?;
         let publication = Publication::with_properties(topic, forwarded, message_expiry_interval, payload);
         Ok(Self {

@@ -25,9 +25,8 @@ pub struct DecodeLimits {
     /// Size of a packet including its fixed header, in bytes. It is checked before the body
     /// arrives. Reason code: 0x95.
     pub packet_size_max: u32,
-    /// Levels of a topic name. Reason code: 0x90.
-    pub topic_levels_max: u16,
-    /// User properties of a packet, and of a will. Reason code: 0x97.
+    /// User properties of a packet, and of a will. Reason code: 0x97. Those of a PUBLISH are left
+    /// to the session, which can refuse the message and keep the connection.
     pub user_properties_max: u16,
 }
 
@@ -35,7 +34,6 @@ impl Default for DecodeLimits {
     fn default() -> Self {
         Self {
             packet_size_max: PACKET_SIZE_MAX,
-            topic_levels_max: 128,
             user_properties_max: 64,
         }
     }

@@ -149,6 +149,7 @@ impl<'a> PropertyReader<'a> {
             });
         }
         match id {
+            PropertyId::UserProperty if self.section == PropertySection::Packet(PacketType::Publish) => {}
             PropertyId::UserProperty => match self.user_properties_left.checked_sub(1) {
                 Some(left) => self.user_properties_left = left,
                 None => {

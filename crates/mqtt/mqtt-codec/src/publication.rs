@@ -10,7 +10,7 @@ use mqtt_topic::TopicName;
 use crate::properties::{Property, PropertyId, PutProperty, WriteProperties, own_str, read_checked};
 use crate::reader::Reader;
 use crate::sink::Sink;
-use crate::text::has_disallowed;
+use crate::text::{has_disallowed, percent_encode};
 use crate::types::UserProperties;
 
 /// An application message: topic, payload, and the properties that a server forwards unchanged.
@@ -186,6 +186,36 @@ impl Publication {
                     Property::UserProperty(name, value) => has_disallowed(name) || has_disallowed(value),
                     _ => false,
                 })
+    }
+
+    /// Returns the message with such text percent-encoded.
+    #[cold]
+    pub fn percent_encoded(&self) -> Self {
+        let mut properties = self.properties();
+        let pairs = properties
+            .user_properties
+            .iter_mut()
+            .flat_map(|(name, value)| [name, value]);
+        for text in pairs
+            .chain(&mut properties.content_type)
+            .chain(&mut properties.response_topic)
+        {
+            *text = percent_encode(text).into();
+        }
+        let topic = TopicName::parse(percent_encode(self.topic.as_str()).into());
+        let topic = topic.expect("encoding adds no wildcard, and leaves no text empty");
+        Self::from_parts(topic, &properties, self.payload())
+            .with_message_expiry_interval(self.message_expiry_interval)
+    }
+
+    /// Whether it has more user properties than this.
+    #[inline]
+    pub fn exceeds_user_properties(&self, max: u16) -> bool {
+        let mut reader = Reader::new(&self.properties);
+        let all = std::iter::from_fn(|| read_checked(&mut reader));
+        let mut user_properties = all.filter(|property| matches!(property, Property::UserProperty(..)));
+        // Each takes at least five bytes, so most sections are too short to exceed the limit.
+        self.properties.len() > 5 * usize::from(max) && user_properties.nth(max.into()).is_some()
     }
 
     fn has_response_topic(&self) -> bool {

@@ -151,7 +151,7 @@ pub(crate) fn decode(first_byte: u8, mut body: Bytes, context: &Context) -> Resu
         return Err(DecodeError::malformed("DUP with QoS 0"));
     }
     let mut reader = Reader::new(&body);
-    let topic = reader.topic(&context.limits, context.is_v5())?;
+    let topic = reader.topic(context.is_v5())?;
     let packet_id = if qos == QoS::AtMostOnce {
         None
     } else {

@@ -7,7 +7,7 @@ use bytestring::ByteString;
 use mqtt_topic::{TopicError, TopicName};
 
 use crate::decoder::DecodeLimits;
-use crate::error::{DecodeError, Limit};
+use crate::error::DecodeError;
 use crate::reason_code::ReasonCode;
 use crate::types::{PacketId, ProtocolVersion};
 
@@ -152,23 +152,10 @@ impl<'a> Reader<'a> {
     /// Reads a topic name. With `may_be_empty` the name may have length 0, because a topic alias
     /// can replace it.
     #[inline(always)]
-    pub(crate) fn topic(
-        &mut self,
-        limits: &DecodeLimits,
-        may_be_empty: bool,
-    ) -> Result<TopicName, DecodeError> {
+    pub(crate) fn topic(&mut self, may_be_empty: bool) -> Result<TopicName, DecodeError> {
         let bytes = self.binary()?;
         if bytes.is_empty() && may_be_empty {
             return Ok(TopicName::empty());
-        }
-        // Each level but the first needs a byte, so most names are too short to exceed the limit.
-        let levels_max = usize::from(limits.topic_levels_max);
-        if bytes.len() >= levels_max && levels(bytes) > levels_max {
-            return Err(DecodeError::beyond(
-                Limit::TopicLevels,
-                ReasonCode::TopicNameInvalid,
-                "topic name with too many levels",
-            ));
         }
         TopicName::parse(shared_string(self.frame, bytes)?).map_err(topic_error)
     }
@@ -202,10 +189,6 @@ pub(crate) fn variable(bytes: &[u8]) -> Result<Variable, DecodeError> {
 }
 
 #[cold]
-fn levels(topic: &[u8]) -> usize {
-    1 + topic.iter().filter(|byte| **byte == b'/').count()
-}
-
 #[inline(always)]
 fn shared_string(frame: &Bytes, bytes: &[u8]) -> Result<ByteString, DecodeError> {
     // `slice_ref` of an empty slice does not keep the frame alive.

@@ -24,7 +24,6 @@ use crate::common;
 
 const LIMITS: DecodeLimits = DecodeLimits {
     packet_size_max: 200,
-    topic_levels_max: 4,
     user_properties_max: 2,
 };
 
@@ -464,13 +463,6 @@ const PUBLISH_FIELDS: &[Line] = &[
         b"\x30\x04\0\x01\xC3\0",
         Some(MalformedPacket),
     ),
-    (Server(V5), "4 levels", b"\x30\x06\0\x03///\0", None),
-    (
-        Server(V5),
-        "5 levels",
-        b"\x30\x07\0\x04////\0",
-        Some(TopicNameInvalid),
-    ),
     (
         Server(V5),
         "no topic, no alias",
@@ -540,8 +532,14 @@ const PUBLISH_FIELDS: &[Line] = &[
     ),
     (
         Server(V5),
-        "three user properties where two are allowed",
+        "three user properties in a PUBLISH, which the session counts",
         b"\x30\x13\0\x01t\x0F\x26\0\0\0\0\x26\0\0\0\0\x26\0\0\0\0",
+        None,
+    ),
+    (
+        Server(V5),
+        "three user properties in a PUBACK, where two are allowed",
+        b"\x40\x13\0\x01\0\x0F\x26\0\0\0\0\x26\0\0\0\0\x26\0\0\0\0",
         Some(QuotaExceeded),
     ),
     (

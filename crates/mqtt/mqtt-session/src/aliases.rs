@@ -24,6 +24,7 @@ impl InboundAliases {
         &mut self,
         publish: &mut Publish,
         maximum: u16,
+        topic_bytes_max: usize,
         may_be_repeat: bool,
     ) -> Result<(), ProtocolError> {
         let unnamed = publish.publication.topic().as_str().is_empty();
@@ -49,7 +50,10 @@ impl InboundAliases {
             self.topics.resize(slot + 1, None);
         }
         if !unnamed {
-            self.topics[slot] = Some(publish.publication.topic().compact());
+            // The beginning of a topic that is too long is enough to refuse each use of its alias.
+            let topic = publish.publication.topic().as_str();
+            let kept = &topic[..topic.ceil_char_boundary(topic_bytes_max + 1)];
+            self.topics[slot] = TopicName::parse(kept.into()).ok();
             return Ok(());
         }
         let Some(topic) = &self.topics[slot] else {

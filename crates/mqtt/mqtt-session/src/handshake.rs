@@ -23,6 +23,11 @@ pub struct ServerLimits {
     pub packet_size_max: u32,
     /// Maximum number of topic aliases, in each direction.
     pub topic_alias_maximum: u16,
+    /// Whether all clients may set aliases. Otherwise only those may that never repeat a message:
+    /// some libraries repeat it with the alias of the earlier connection, and without its topic.
+    pub offers_aliases_to_all: bool,
+    /// Maximum number of user properties in a PUBLISH.
+    pub user_properties_max: u16,
     /// Maximum number of levels in a topic.
     pub topic_levels_max: usize,
     /// Maximum length of a topic in bytes.
@@ -82,6 +87,8 @@ pub struct Handshake {
     pub client_topic_alias_maximum: u16,
     /// Whether the client accepts Reason Strings. [MQTT-3.1.2-29]
     pub problem_information: bool,
+    /// Whether the client may set topic aliases.
+    pub(crate) offers_aliases: bool,
     keep_alive_changed: bool,
     expiry_changed: bool,
     response_information: bool,
@@ -160,6 +167,7 @@ impl Handshake {
                 .unwrap_or(0)
                 .min(limits.topic_alias_maximum),
             problem_information: properties.request_problem_information.unwrap_or(true),
+            offers_aliases: limits.offers_aliases_to_all || (connect.clean_start && asked == 0),
             keep_alive_changed: keep_alive != connect.keep_alive,
             expiry_changed: v5 && session_expiry_interval != asked,
             response_information: properties.request_response_information.unwrap_or(false),
@@ -177,7 +185,7 @@ impl Handshake {
             properties.retain_available = (!limits.retain_available).then_some(false);
             properties.maximum_packet_size = Some(limits.packet_size_max);
             properties.assigned_client_identifier = self.assigned.then(|| self.client_id.clone());
-            properties.topic_alias_maximum = Some(limits.topic_alias_maximum);
+            properties.topic_alias_maximum = self.offers_aliases.then_some(limits.topic_alias_maximum);
             properties.wildcard_subscription_available =
                 (!limits.wildcard_subscription_available).then_some(false);
             properties.subscription_identifiers_available =

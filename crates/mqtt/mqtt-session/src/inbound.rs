@@ -18,6 +18,8 @@ struct Pending {
     packet_id: PacketId,
     qos: QoS,
     reason_code: Option<ReasonCode>,
+    /// A hash of the message's topic.
+    topic_key: u32,
 }
 
 /// A QoS 2 message between PUBLISH and PUBREL.
@@ -157,7 +159,36 @@ impl Inbound {
             packet_id,
             qos,
             reason_code,
+            topic_key: 0,
         });
+    }
+
+    /// Records the topic of the message that `publish` has just found fresh.
+    pub(crate) fn note_topic(&mut self, topic: &str) {
+        const FNV_PRIME: u32 = 0x0100_0193;
+        if let Some(last) = self.pending.back_mut() {
+            last.topic_key = topic
+                .bytes()
+                .fold(0, |key, byte| (key ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
+        }
+    }
+
+    /// Gives up the messages without a result, and acknowledges the others. Those that follow one
+    /// of their topic are given up too, so that the client repeats both in order. With
+    /// `is_durable`, so is QoS 2: the session recognizes its repeats.
+    pub(crate) fn abandon(
+        &mut self,
+        is_durable: bool,
+        mut acknowledge: impl FnMut(PacketId, QoS, ReasonCode),
+    ) {
+        let mut repeated = BTreeSet::new();
+        self.pending.retain(|one| {
+            if one.reason_code.is_none() || is_durable && one.qos == QoS::ExactlyOnce {
+                repeated.insert(one.topic_key);
+            }
+            !repeated.contains(&one.topic_key)
+        });
+        self.acknowledge(&mut acknowledge);
     }
 
     pub(crate) fn release_buffer(&mut self) {
@@ -208,6 +239,7 @@ impl Inbound {
             reason_code: Some(reason_code),
             packet_id,
             qos,
+            ..
         }) = self.pending.front()
         {
             let (packet_id, qos, reason_code) = (*packet_id, *qos, *reason_code);
@@ -304,6 +336,28 @@ mod tests {
         }
         assert_eq!(order, [1, 2, 3]);
         assert_eq!(inbound.in_flight(), 0);
+    }
+
+    #[test]
+    fn an_ending_connection_acknowledges_what_needs_no_repeat() {
+        for (is_durable, expected) in [(false, &[2, 4, 5][..]), (true, &[2])] {
+            let mut inbound = inbound([]);
+            for (value, topic) in (1..).zip(["lost", "a", "lost", "b", "b"]) {
+                let qos = if value == 4 {
+                    QoS::ExactlyOnce
+                } else {
+                    QoS::AtLeastOnce
+                };
+                inbound.publish(id(value), qos, 1).unwrap();
+                inbound.note_topic(topic);
+            }
+            for value in 2..=5 {
+                inbound.complete(id(value), ReasonCode::Success, |_, _, _| panic!("out of order"));
+            }
+            let mut order = Vec::new();
+            inbound.abandon(is_durable, |packet_id, _, _| order.push(packet_id.get()));
+            assert_eq!(order, expected);
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use mqtt_codec::{
 use crate::{ProtocolError, ServerLimits};
 
 impl ServerLimits {
-    /// Checks a client's PUBLISH against the features and limits of the server.
+    /// Checks a client's PUBLISH against the features of the server.
     pub(crate) fn check_publish(&self, publish: &Publish) -> Result<(), ProtocolError> {
         if publish.qos > self.maximum_qos {
             return Err(ProtocolError::new(
@@ -22,18 +22,38 @@ impl ServerLimits {
                 "retain is not available",
             )); // [MQTT-3.2.2-14]
         }
-        let topic = publish.publication.topic().as_str();
-        if topic.len() > self.topic_bytes_max {
-            return Err(ProtocolError::beyond(
-                Limit::TopicBytes,
-                ReasonCode::TopicNameInvalid,
-                "topic is too long",
-            ));
-        }
         if !publish.subscription_ids.is_empty() {
             // [MQTT-3.3.4-6]
             return Err(ProtocolError::violation(
                 "subscription identifier in a PUBLISH from a client",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks a message against the limits on its topic and its user properties.
+    #[inline]
+    pub(crate) fn check_limits(
+        &self,
+        publication: &Publication,
+        user_properties_max: u16,
+    ) -> Result<(), ProtocolError> {
+        let topic = publication.topic();
+        let length = topic.as_str().len();
+        let invalid = |limit, detail| Err(ProtocolError::beyond(limit, ReasonCode::TopicNameInvalid, detail));
+        // Each level but the first needs a byte, so most names are too short to exceed the limit.
+        if length >= self.topic_levels_max && topic.levels() > self.topic_levels_max {
+            return invalid(Limit::TopicLevels, "topic name with too many levels");
+        }
+        if length > self.topic_bytes_max {
+            return invalid(Limit::TopicBytes, "topic is too long");
+        }
+        if publication.exceeds_user_properties(user_properties_max) {
+            let detail = "too many user properties";
+            return Err(ProtocolError::beyond(
+                Limit::UserProperties,
+                ReasonCode::QuotaExceeded,
+                detail,
             ));
         }
         Ok(())
@@ -54,6 +74,7 @@ impl ServerLimits {
             retain,
             ..as_received(publication, limits)?
         };
+        self.check_limits(&publish.publication, limits.user_properties_max)?;
         self.check_publish(&publish)?;
         if self.validate_payload_format && !has_valid_payload_format(&publish.publication) {
             return Err(ProtocolError::new(
@@ -69,7 +90,7 @@ impl ServerLimits {
 /// knows which text and which properties are legal.
 ///
 /// # Errors
-/// The packet is malformed, or exceeds a limit.
+/// The packet is malformed, or too large.
 pub fn as_received(publication: Publication, limits: DecodeLimits) -> Result<Publish, ProtocolError> {
     let packet = Packet::Publish(Publish {
         dup: false,

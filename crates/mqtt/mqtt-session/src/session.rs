@@ -1,5 +1,6 @@
 //! The protocol of one client after the CONNACK. Packets go in; packets and actions come out.
 
+mod disallowed_text;
 mod gap;
 mod lent;
 mod window;
@@ -24,6 +25,7 @@ use crate::outbound::{
 use crate::publish_check::has_valid_payload_format;
 use crate::send_window::SendWindow;
 use crate::subscribe::{self, SubscribeRequest};
+pub use disallowed_text::DisallowedText;
 use gap::Gap;
 
 /// A task for the broker.
@@ -44,6 +46,8 @@ pub enum Action {
     },
     /// A message has only an alias of an earlier connection. Call `publish_done` with an error.
     UnknownAlias(PacketId),
+    /// A message of MQTT 5.0 exceeds a limit. Call `publish_done` with the error's code.
+    BeyondLimit(PacketId, ProtocolError),
     /// A QoS 2 message has no room, because earlier ones are still being stored. Close the
     /// connection, or call `publish_done` with an error.
     Overrun(PacketId),
@@ -73,7 +77,10 @@ pub struct Session {
     durable: bool,
     /// Whether an earlier connection has left this session.
     is_resumed: bool,
-    withholds_control_characters: bool,
+    offers_aliases: bool,
+    disallowed_text: DisallowedText,
+    /// Whether a filter of the client has a control character, which shows that it can read them.
+    has_disallowed_filter: bool,
     inbound: Inbound,
     outbound: Outbound,
     refusable: Option<Box<Refusable>>,
@@ -138,7 +145,9 @@ impl Session {
             is_bridge: handshake.is_bridge,
             durable,
             is_resumed: resumed.is_present,
-            withholds_control_characters: false,
+            offers_aliases: handshake.offers_aliases,
+            disallowed_text: DisallowedText::Send,
+            has_disallowed_filter: false,
             inbound: Inbound::new(limits.receive_maximum, unreleased_bytes_max, resumed.unreleased),
             outbound: Outbound::new(window, resumed.first_sequence, durable),
             refusable: None,
@@ -162,11 +171,6 @@ impl Session {
     /// Whether the session is persistent.
     pub fn is_durable(&self) -> bool {
         self.durable
-    }
-
-    /// Decides whether messages with control characters are dropped instead of being sent.
-    pub fn withhold_control_characters(&mut self, withholds: bool) {
-        self.withholds_control_characters = withholds;
     }
 
     /// Lets QoS 2 messages without PUBREL take this many bytes, if that is above `queue_bytes_max`.
@@ -272,20 +276,38 @@ impl Session {
         mut publish: mqtt_codec::Publish,
         out: &mut WriteQueue,
     ) -> Result<Option<Action>, ProtocolError> {
-        if self.version == ProtocolVersion::V5 {
-            let may_be_repeat = self.is_resumed && publish.packet_id.is_some();
+        let limits = &self.limits;
+        let is_v5 = self.version == ProtocolVersion::V5;
+        if is_v5 {
+            let maximum = if self.offers_aliases {
+                limits.topic_alias_maximum
+            } else {
+                0
+            };
+            // Only messages with QoS 1 and 2 have DUP, and each repeat has it. [MQTT-3.3.1-1]
+            let may_be_repeat = self.is_resumed && publish.dup;
             self.inbound_aliases
-                .resolve(&mut publish, self.limits.topic_alias_maximum, may_be_repeat)?;
+                .resolve(&mut publish, maximum, limits.topic_bytes_max, may_be_repeat)?;
         }
-        self.limits.check_publish(&publish)?;
+        limits.check_publish(&publish)?;
+        let within_limits = limits.check_limits(&publish.publication, limits.user_properties_max);
+        // After a close, a library would repeat the message for ever. So it is refused by a code
+        // where there is one.
+        if !is_v5 || publish.packet_id.is_none() {
+            within_limits?;
+        }
         let (qos, retain, packet_id) = (publish.qos, publish.retain, publish.packet_id);
         if let Some(packet_id) = packet_id {
             let status = self.inbound.publish(packet_id, qos, publish.publication.size())?;
             if status != PublishStatus::Fresh {
                 return self.answer_unrouted(status, packet_id, qos, out);
             }
+            self.inbound.note_topic(publish.publication.topic().as_str());
             if publish.publication.topic().as_str().is_empty() {
                 return Ok(Some(Action::UnknownAlias(packet_id)));
+            }
+            if let Err(error) = within_limits {
+                return Ok(Some(Action::BeyondLimit(packet_id, error)));
             }
         }
         if self.limits.validate_payload_format && !has_valid_payload_format(&publish.publication) {
@@ -344,6 +366,14 @@ impl Session {
         let words = self.reason_strings();
         self.inbound
             .complete(packet_id, reason_code, acknowledgement_writer(words, out));
+    }
+
+    /// Sends the acknowledgements that wait behind messages without a result, which get none. The
+    /// connection has to end afterwards.
+    pub fn abandon_publishes(&mut self, out: &mut WriteQueue) {
+        let words = self.reason_strings();
+        self.inbound
+            .abandon(self.durable, acknowledgement_writer(words, out));
     }
 
     /// Whether an unacknowledged message from the client has QoS 2.
@@ -702,16 +732,6 @@ impl Session {
         DeliveryOutcome::Sent
     }
 
-    /// Whether the client must not get a message. Before MQTT 5.0, it gets no properties.
-    #[inline]
-    fn withholds(&self, publication: &Publication) -> bool {
-        self.withholds_control_characters
-            && match self.version {
-                ProtocolVersion::V5 => publication.has_disallowed_text(),
-                _ => mqtt_codec::has_disallowed(publication.topic().as_str()),
-            }
-    }
-
     /// Writes a PUBLISH. False: it is too large for the client.
     fn encode(
         &mut self,
@@ -722,7 +742,10 @@ impl Session {
         out: &mut WriteQueue,
     ) -> bool {
         // The client receives the remaining interval. [MQTT-3.3.2-6]
-        let remaining = delivery.expires_at.map(|at| seconds_left(at, now_ms));
+        let remaining = match delivery.publication.message_expiry_interval() {
+            Some(0) => Some(0),
+            _ => delivery.expires_at.map(|at| seconds_left(at, now_ms)),
+        };
         let mut head = PublishHead {
             dup: repeated,
             qos: delivery.qos,
@@ -733,18 +756,20 @@ impl Session {
             omit_topic: false,
             message_expiry_interval: remaining,
         };
-        let topic = delivery.publication.topic();
+        let encoded = self.percent_encoded(delivery.publication);
+        let publication = encoded.as_deref().unwrap_or(delivery.publication);
+        let topic = publication.topic();
         let mut alias = self
             .outbound_aliases
             .as_ref()
             .and_then(|aliases| aliases.alias(topic));
         head.topic_alias = alias.map(|(alias, _)| alias);
         head.omit_topic = alias.is_some_and(|(_, known)| known);
-        if !self.fits(delivery.publication, &head) {
+        if !self.fits(publication, &head) {
             // A new alias takes three bytes, without which the packet may fit.
             let is_new = alias.take_if(|(_, known)| !*known).is_some();
             head.topic_alias = None;
-            if !is_new || !self.fits(delivery.publication, &head) {
+            if !is_new || !self.fits(publication, &head) {
                 return false;
             }
         }
@@ -753,7 +778,7 @@ impl Session {
         {
             aliases.learn(topic, alias);
         }
-        encode_publish(delivery.publication, self.version, &head, out);
+        encode_publish(publication, self.version, &head, out);
         true
     }
 

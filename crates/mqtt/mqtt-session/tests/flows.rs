@@ -22,6 +22,8 @@ fn limits() -> Arc<ServerLimits> {
         in_flight_min: 2,
         packet_size_max: 1 << 20,
         topic_alias_maximum: 2,
+        offers_aliases_to_all: true,
+        user_properties_max: 4,
         topic_levels_max: 8,
         topic_bytes_max: 64,
         client_id_bytes_max: 32,

@@ -71,11 +71,6 @@ pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(O
     import.finish();
     // mosquitto admits a client whose will the rules deny.
     import.output.section("auth").set("denied_will", "drop");
-    // It sends one copy of a message for each matching subscription.
-    import
-        .output
-        .section("mqtt")
-        .set("copy_per_subscription_identifier", true);
     import.output.section("mqtt").set("control_characters", "refuse");
     for bridge in import.bridges {
         bridge.finish(&mut import.output, &mut import.findings);

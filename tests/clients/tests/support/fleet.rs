@@ -34,8 +34,6 @@ const DEVICES_MAX: usize = 18;
 pub(crate) struct Fleet {
     libraries: Vec<Library>,
     devices: Vec<Devices>,
-    /// Whether the nodes offer topic aliases, with which Paho for Java loses open messages.
-    offers_aliases: bool,
     balancer: Balancer,
     cluster: Cluster,
     disks: Disks,
@@ -58,7 +56,6 @@ impl Fleet {
         let mut fleet = Self {
             libraries: libraries.to_vec(),
             devices: Vec::new(),
-            offers_aliases: !config.contains("topic_alias_maximum = 0"),
             balancer: Balancer::start(&cluster).await?,
             cluster,
             disks,
@@ -139,17 +136,16 @@ impl Fleet {
     /// before.
     pub(crate) async fn expect_all_messages_within(&mut self, step: &str, limit: Duration) -> Result<()> {
         self.mark();
-        let offers_aliases = self.offers_aliases;
         let is_complete = async || {
             let mut groups = self.devices.iter_mut();
-            groups.all(|devices| gaps(devices, offers_aliases).is_empty())
+            groups.all(|devices| gaps(devices).is_empty())
         };
         let complete = wait_for(is_complete, limit).await;
         let mut report = Vec::new();
         for devices in &mut self.devices {
             let group = devices.group.clone();
             println!("after {step}, {group}: {}", devices.tally());
-            let gaps = gaps(devices, offers_aliases);
+            let gaps = gaps(devices);
             if gaps.is_empty() {
                 devices.tally().start_counting();
             } else {
@@ -228,12 +224,7 @@ impl Fleet {
 }
 
 /// A line for each device whose messages do not arrive as the manual promises.
-fn gaps(devices: &mut Devices, offers_aliases: bool) -> Vec<String> {
-    let repeats_aliases = devices.library == Library::PahoJava && devices.version == Version::Mqtt5;
+fn gaps(devices: &mut Devices) -> Vec<String> {
     let tally = devices.tally();
-    let mut lines = tally.silences();
-    if !(repeats_aliases && offers_aliases) {
-        lines.extend(tally.losses());
-    }
-    lines
+    [tally.silences(), tally.losses()].concat()
 }

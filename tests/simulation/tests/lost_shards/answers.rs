@@ -1,6 +1,6 @@
 //! Clients that never repeat an answered request lose nothing while a shard is lost for a while.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -228,6 +228,53 @@ async fn late_subscriptions_get_retained(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// Sends commands at once, and repeats those without a PUBACK on each new connection.
+async fn command_until_answered(outage: &Outage, mut open: Vec<Message>) -> Result<()> {
+    for attempt in 0..ATTEMPTS_MAX {
+        let options = ConnectOptions::v5(name("back end", outage.healthy));
+        let mut back_end = outage.connect(attempt, options).await?;
+        let mut sent = BTreeMap::new();
+        for command in open {
+            sent.insert(back_end.send_publish(command.clone()).await?, command);
+        }
+        while let Some(Packet::PubAck(puback)) = answer(&mut back_end).await {
+            sent.remove(&Some(puback.packet_id));
+            if sent.is_empty() {
+                return Ok(());
+            }
+        }
+        open = sent.into_values().collect();
+    }
+    anyhow::bail!("a back end has tried more than {ATTEMPTS_MAX} times")
+}
+
+/// The commands for devices of a healthy shard follow one for a device of the lost shard.
+async fn healthy_devices_get_few_copies(world: &World, seed: u64, is_retained: bool) -> Result<()> {
+    world.settled(START).await?;
+    let outage = Outage::plan(world, seed)?;
+    let mut ids = vec![name("door", outage.lost)];
+    ids.extend(names("door", outage.healthy).take(CLIENTS));
+    let mut commands = Vec::new();
+    for (id, topic) in ids.iter().zip(names("commands/", outage.healthy)) {
+        let mut device = outage.connect(0, ConnectOptions::v5(id).persistent()).await?;
+        device.subscribe(&topic, 1).await?;
+        device.disconnect().await?;
+        let command = Message::new(&topic, "open").qos(1);
+        commands.push(if is_retained { command.retain() } else { command });
+    }
+    through_outage(world, &outage, command_until_answered(&outage, commands)).await?;
+    for (place, id) in ids.iter().enumerate() {
+        let mut device = outage.connect(0, ConnectOptions::v5(id).persistent()).await?;
+        device.receive().await.context("an answered command is lost")?;
+        let copies = 1 + device.receive_all().await?.len();
+        ensure!(
+            place == 0 || copies <= 2,
+            "{id} has {copies} copies of its command"
+        );
+    }
+    Ok(())
+}
+
 fn with_fault_codes(seed: u64) -> Options {
     Options {
         has_fault_codes: true,
@@ -288,6 +335,29 @@ fn an_error_code_that_leaves_a_device_deaf_is_caught() {
     is_caught("a device stays deaf", |seed| {
         run(&with_fault_codes(seed), async move |world| {
             devices_hear(&world, seed).await
+        })
+    });
+}
+
+#[test]
+fn a_lost_shard_does_not_multiply_the_commands_of_other_devices() {
+    for_seeds(
+        "a_lost_shard_does_not_multiply_the_commands_of_other_devices",
+        |seed| {
+            run(&options(seed), async move |world| {
+                healthy_devices_get_few_copies(&world, seed, seed % 2 == 1).await
+            })
+        },
+    );
+}
+
+#[test]
+fn a_stored_command_without_its_acknowledgement_is_caught() {
+    is_caught("copies of its command", |seed| {
+        let mut options = options(seed);
+        options.faults.withholds_last_answers = true;
+        run(&options, async move |world| {
+            healthy_devices_get_few_copies(&world, seed, false).await
         })
     });
 }

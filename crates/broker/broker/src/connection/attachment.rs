@@ -31,6 +31,8 @@ pub(super) struct Attachment {
     pub(super) has_will: bool,
     /// Whether the will is on one of `mqtt.will_grace_topics`.
     pub(super) has_will_grace: bool,
+    /// The cluster's time at which the connection of such a will was lost, or 0.
+    pub(super) lost_at_ms: u64,
     /// The Session Expiry Interval from the client's DISCONNECT, which replaces that of CONNECT.
     new_expiry: Option<u32>,
     /// The reason for the end of the connection, which its session remembers.
@@ -63,6 +65,7 @@ impl Attachment {
             publish_will: true,
             has_will: false,
             has_will_grace: false,
+            lost_at_ms: 0,
             new_expiry: None,
             ending: (DisconnectReason::Unknown, None),
             _slots: slots,
@@ -152,6 +155,7 @@ impl Drop for Attachment {
             epoch: handle.epoch.0,
             publish_will: self.publish_will,
             will_grace_s,
+            lost_at_ms: self.lost_at_ms,
             session_expiry_s: self.new_expiry,
             sent_before: self.sent_before,
             hand_over,

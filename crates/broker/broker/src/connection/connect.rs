@@ -139,7 +139,6 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let limits = &live.limits;
         let decoder = Decoder::server(DecodeLimits {
             packet_size_max: limits.packet_size_before_connect.as_u32(),
-            topic_levels_max: limits.topic_levels_max,
             user_properties_max: limits.user_properties_max,
         });
         Self {

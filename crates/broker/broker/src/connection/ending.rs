@@ -42,6 +42,8 @@ const SILENCE: Duration = Duration::from_millis(300);
 /// A fault closes no connection sooner than this after its CONNECT. That spaces the retries of a
 /// client that meets the same fault again at once.
 const FAULT_RETRY_MS: u64 = 5_000;
+/// After a fault, healthy destinations get this long to answer for the client's other messages.
+const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_millis(500);
 const DISCARD_BYTES: usize = 4096;
 /// A shorter connection never counts as lost: many devices wake, publish and power off.
 const ESTABLISHED_MS: u64 = 60_000;
@@ -123,18 +125,26 @@ impl End {
     /// Whether an established connection has ended against the will of its client. A takeover
     /// is no loss, because the client is still connected.
     fn is_loss(&self, lived_ms: u64, keep_alive_s: u16) -> bool {
-        let silent_ms = match self {
+        let is_unwanted = matches!(
+            self,
+            End::KeepAlive
+                | End::Lost
+                | End::Protocol(_)
+                | End::Revoked
+                | End::Denied
+                | End::LoginRequired
+                | End::Expired
+                | End::Closed(Close::ShuttingDown | Close::Moving)
+        );
+        is_unwanted && lived_ms >= ESTABLISHED_MS + self.silent_ms(keep_alive_s)
+    }
+
+    /// The time for which the client may have been gone unnoticed.
+    fn silent_ms(&self, keep_alive_s: u16) -> u64 {
+        match self {
             End::KeepAlive => u64::from(keep_alive_s) * 1500,
-            End::Lost
-            | End::Protocol(_)
-            | End::Revoked
-            | End::Denied
-            | End::LoginRequired
-            | End::Expired
-            | End::Closed(Close::ShuttingDown | Close::Moving) => 0,
-            _ => return false,
-        };
-        lived_ms >= ESTABLISHED_MS + silent_ms
+            _ => 0,
+        }
     }
 
     /// The reason under which a clean session's remaining messages count as dropped. A client that
@@ -176,6 +186,10 @@ struct DrainState {
 
 impl<S: Stream> Connection<S> {
     pub(super) async fn end(mut self: Box<Self>, mut end: End) {
+        if self.attachment.has_will_grace {
+            let silent_ms = end.silent_ms(self.client.facts.keep_alive);
+            self.attachment.lost_at_ms = self.client.node.clock.now_ms().saturating_sub(silent_ms);
+        }
         let mut left_over = Vec::new();
         if end.drains_before_close() {
             left_over = self.client.handle.mailbox.close_and_take_messages();
@@ -183,6 +197,7 @@ impl<S: Stream> Connection<S> {
         }
         if matches!(end, End::Fault(_)) {
             self.delay_retry().await;
+            self.acknowledge_stored().await;
         }
         self.finish(end, left_over).await;
     }
@@ -198,6 +213,27 @@ impl<S: Stream> Connection<S> {
             None => Poll::Pending,
         });
         let _ = tokio::time::timeout(rest, closed).await;
+    }
+
+    /// Acknowledges the messages that a fault has spared. Otherwise the client would repeat them
+    /// on each connection for as long as the fault lasts.
+    async fn acknowledge_stored(&mut self) {
+        fault!(self.client.node.cluster.faults(), withholds_last_answers => return);
+        let answered = std::future::poll_fn(|cx| {
+            let is_closed = self.client.handle.mailbox.peek(cx.waker()).close.is_some();
+            if is_closed || !self.client.node.cluster.may_acknowledge() {
+                return Poll::Ready(());
+            }
+            // A message may count as done while it is still in a batch for this node's subscribers.
+            self.publishing.flush(&self.client.handle);
+            // A further failure changes nothing: the connection is ending.
+            let _ = self.take_answers();
+            self.publishing.poll_last_results(&mut self.client, cx)
+        });
+        let _ = tokio::time::timeout(LAST_ANSWERS_TIMEOUT, answered).await;
+        if self.client.node.cluster.may_acknowledge() {
+            self.client.session.abandon_publishes(&mut self.client.out);
+        }
     }
 
     /// Delivers the client's last messages. Returns the reason for the end, which changes if a

@@ -131,13 +131,14 @@ impl<S: Stream> Connection<S> {
     }
 
     /// Handles the answers of the cluster, which do not wait behind messages.
-    fn take_answers(&mut self) -> Result<bool, End> {
+    pub(super) fn take_answers(&mut self) -> Result<bool, End> {
         let answers = self.client.handle.mailbox.take_answers();
         let any = !answers.is_empty();
+        let mut outcome = Ok(());
         for answer in answers {
-            self.event(answer)?;
+            outcome = outcome.and(self.event(answer));
         }
-        Ok(any)
+        outcome.map(|()| any)
     }
 
     /// Handles an answer. Callers filter messages out, but one that came here would be delivered.

@@ -11,7 +11,7 @@ use mqtt_session::Action;
 use tokio::time::Instant;
 
 use super::borrowing::refused;
-use super::publishing::{PendingPublish, fail, refuse_alias};
+use super::publishing::{PendingPublish, fail, refuse_alias, refuse_beyond_limit};
 use super::{Answer, Connection, End, Stream};
 use crate::limits::decision::Fault;
 use crate::net::arrivals;
@@ -252,6 +252,7 @@ impl<S: Stream> Connection<S> {
                 PendingPublish::new(publication, qos, retain, packet_id),
             )?,
             Action::UnknownAlias(packet_id) => refuse_alias(client, packet_id),
+            Action::BeyondLimit(packet_id, error) => refuse_beyond_limit(client, Some(packet_id), error)?,
             Action::Overrun(packet_id) => fail(client, Some(packet_id), "", Fault::Congested)?,
             Action::Release(packet_id) => self.publishing.release(client, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),

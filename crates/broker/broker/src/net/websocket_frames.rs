@@ -198,7 +198,7 @@ impl<S: Stream> ByteStream<S> {
         let mut piece = [std::mem::MaybeUninit::uninit(); READ_SIZE];
         let mut piece = ReadBuf::uninit(&mut piece);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut piece))?;
-        // Pings must not count for the keep alive: they may come from a proxy, or outlive a program.
+        // Pings must not count for the keep alive: they go on while the client's program hangs.
         arrivals::forget();
         self.input.extend_from_slice(piece.filled());
         Poll::Ready(Ok(!piece.filled().is_empty()))

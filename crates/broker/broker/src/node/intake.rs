@@ -17,7 +17,7 @@ use mqtt_codec::Publication;
 use super::Node;
 use crate::limits::owner::Owner;
 use crate::routing::mailbox::LiveMessage;
-use crate::routing::message::expires_at;
+use crate::routing::message::{ZERO_EXPIRY_MS, expires_at};
 use crate::routing::receipts::ID_PROPERTY;
 use crate::routing::sender_properties::{Sender, replace};
 use crate::routing::timer;
@@ -104,13 +104,10 @@ impl Node {
             if let Sender::Client(principal) = sender {
                 timer.user = principal.user.clone().unwrap_or_default();
             }
-        } else if expiry_s.is_some() {
-            message.expires_at = expires_at(&message.publication, self.clock.now_ms());
+        } else if let Some(expiry_s) = expiry_s {
+            let transit_ms = if expiry_s == 0 { ZERO_EXPIRY_MS } else { 0 };
+            message.expires_at = expires_at(&message.publication, self.clock.now_ms() + transit_ms);
         }
-    }
-
-    pub(crate) fn refuses_control_characters(&self) -> bool {
-        self.live().mqtt.control_characters == ControlCharacters::Refuse
     }
 
     /// Reports a completed message that has control characters, and refuses it if that is
@@ -121,7 +118,10 @@ impl Node {
             .metrics
             .control_characters
             .detect(publisher, &message.publication);
-        if is_found && self.refuses_control_characters() && !message.frees_room() {
+        if is_found
+            && self.live().mqtt.control_characters == ControlCharacters::Refuse
+            && !message.frees_room()
+        {
             return Err(CONTROL_CHARACTERS);
         }
         Ok(())

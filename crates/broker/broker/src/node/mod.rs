@@ -288,6 +288,9 @@ impl Node {
     }
 }
 
+/// Topic aliases in each direction if `limits.topic_alias_maximum` is not set.
+const TOPIC_ALIASES: u16 = 32;
+
 fn server_limits(config: &Config) -> ServerLimits {
     let limits = &config.limits;
     let queues = &config.queues;
@@ -297,12 +300,16 @@ fn server_limits(config: &Config) -> ServerLimits {
         in_flight_min: limits.in_flight_min,
         in_flight_max: limits.in_flight_max,
         packet_size_max: limits.packet_size_max.as_u32(),
-        topic_alias_maximum: limits.topic_alias_maximum,
+        topic_alias_maximum: limits.topic_alias_maximum.unwrap_or(TOPIC_ALIASES),
+        offers_aliases_to_all: limits.topic_alias_maximum.is_some(),
+        user_properties_max: limits.user_properties_max,
         topic_levels_max: usize::from(limits.topic_levels_max),
         topic_bytes_max: usize::from(limits.topic_bytes_max),
         client_id_bytes_max: usize::from(limits.client_id_bytes_max),
         session_expiry_max: limits.session_expiry_max_s(),
-        will_delay_max: limits.will_delay_max.as_secs_u32(),
+        will_delay_max: limits
+            .will_delay_max
+            .map_or(u32::MAX, config::TimeSpan::as_secs_u32),
         keep_alive_max: limits.keep_alive_max.as_secs_u32() as u16,
         maximum_qos: QoS::try_from(mqtt.maximum_qos).unwrap_or(QoS::ExactlyOnce),
         retain_available: mqtt.retain_available,

@@ -40,6 +40,9 @@ words! {
         NoRoom = "no_room",
         /// `mqtt.control_characters` is `refuse`.
         ControlCharacters = "control_characters",
+        /// A repeat had only a topic alias of an earlier connection. This loss is recorded for the
+        /// publisher, whose library may report success.
+        UnknownAlias = "unknown_alias",
     }
 }
 
@@ -99,12 +102,16 @@ impl Loss {
                 "their topics or properties had control characters",
                 "correct their publisher, and delete its retained messages; see mqtt.control_characters",
             ),
+            Self::UnknownAlias => (
+                "their publisher repeated them with only a topic alias of an earlier connection",
+                "remove limits.topic_alias_maximum, so that persistent sessions get no aliases",
+            ),
         }
     }
 
     fn refusal(self, receiver: String, tally: Tally, now_ms: u64) -> Refusal {
         let (reason, advice) = self.reason_and_advice();
-        let action = if self == Self::Banned {
+        let action = if matches!(self, Self::Banned | Self::UnknownAlias) {
             "publish"
         } else {
             "deliver"

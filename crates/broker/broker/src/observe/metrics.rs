@@ -67,6 +67,8 @@ words! {
         QueueUnknown = "queue_unknown",
         /// The leader has not answered for retained messages, so this node publishes them again.
         RetainedResent = "retained_resent",
+        /// A subscriber got a retained message although earlier values may still be on their way.
+        RetainedUnrouted = "retained_unrouted",
         /// Too many topics have changed while a subscriber receives its retained messages.
         TooManyTopics = "too_many_topics",
         /// Too many of a client's own messages have waited for its retained messages.

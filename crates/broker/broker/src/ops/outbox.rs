@@ -32,7 +32,7 @@ use crate::ops::observer::OutboxSignal;
 use crate::ops::{presence, receipt};
 use crate::routing::assignment::assign;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
-use crate::routing::message::{from_stored, login_of};
+use crate::routing::message::{ZERO_EXPIRY_MS, from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
@@ -332,7 +332,7 @@ async fn mark_done(node: &Node, shard: ShardId, up_to: u64, may_wait: bool) -> R
     Ok(())
 }
 
-/// Turns an event into its message, and gives a will its time.
+/// Turns an event into its message, and gives a will or a message with the expiry 0 its time.
 fn complete(node: &Node, message: &mut OutboxMessage) {
     let publication = &mut message.publication;
     match &message.kind {
@@ -341,7 +341,11 @@ fn complete(node: &Node, message: &mut OutboxMessage) {
         }
         OutboxKind::Receipt(event) => *publication = receipt::publication(node, event, publication),
         OutboxKind::Will(_) => node.sender_properties.renew_time(publication),
-        OutboxKind::Plain | OutboxKind::Shared(_) | OutboxKind::Fired(_) => {}
+        OutboxKind::Plain | OutboxKind::Fired(_) => {}
+        OutboxKind::Shared(_) => return,
+    }
+    if publication.has_zero_expiry && publication.timer.is_none() {
+        publication.expires_at_ms = node.clock.now_ms() + ZERO_EXPIRY_MS;
     }
 }
 

@@ -212,6 +212,7 @@ fn is_alike(last: &ForwardMessage, message: &LiveMessage, position: Position) ->
         && Position::of(stored) == position
         && stored.retain == message.retain
         && stored.expires_at_ms == message.expires_at.map_or(0, u64::from)
+        && stored.has_zero_expiry == message.has_zero_expiry()
         // Comparing two empty slices is slow in glibc, because they point to no memory.
         && (stored.properties.is_empty() && properties.is_empty() || stored.properties == properties)
 }

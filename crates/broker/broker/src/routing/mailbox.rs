@@ -389,10 +389,13 @@ impl Mailbox {
         }
     }
 
-    /// Whether a waiting message has replaced a retained one.
-    pub(crate) fn has_retained(&self) -> bool {
+    /// Whether a waiting message has replaced the retained one of a topic, or of any topic.
+    pub(crate) fn has_retained(&self, topic: Option<&str>) -> bool {
+        let is_meant = |message: &LiveMessage| {
+            message.retain && topic.is_none_or(|topic| topic == message.publication.topic().as_str())
+        };
         self.inner.lock().events.iter().any(|event| match event {
-            Event::Deliver { batch, .. } => batch.messages.iter().any(|message| message.retain),
+            Event::Deliver { batch, .. } => batch.messages.iter().any(is_meant),
             _ => false,
         })
     }

@@ -11,6 +11,9 @@ use mqtt_topic::TopicName;
 use crate::limits::owner::Owner;
 use crate::routing::mailbox::LiveMessage;
 
+/// The time in which a message with the expiry 0 has to reach the connected subscribers.
+pub(crate) const ZERO_EXPIRY_MS: u64 = 5_000;
+
 /// Expiry of a message that arrived at `now_ms`, in milliseconds since the Unix epoch.
 pub(crate) fn expires_at(publication: &Publication, now_ms: u64) -> Option<NonZeroU64> {
     let seconds = publication.message_expiry_interval()?;
@@ -29,6 +32,7 @@ pub(crate) fn to_stored(message: &LiveMessage, publisher: &str) -> proto::Public
         publisher: publisher.to_owned(),
         timer: message.timer.clone(),
         has_default_expiry: message.has_default_expiry,
+        has_zero_expiry: message.has_zero_expiry(),
         ..proto::Publication::default()
     }
 }
@@ -48,8 +52,12 @@ pub(crate) fn to_owned(message: &LiveMessage, publisher: &str, owner: &Owner) ->
 pub(crate) fn from_stored(stored: &proto::Publication) -> Option<LiveMessage> {
     let topic = TopicName::parse(ByteString::from(stored.topic.as_str())).ok()?;
     let expires_at = NonZeroU64::new(stored.expires_at_ms);
-    // The 0 only marks that the message expires. Each delivery computes the remaining interval.
-    let interval = expires_at.map(|_| 0);
+    // The 1 only marks that the message expires. Each delivery computes the remaining interval.
+    let interval = if stored.has_zero_expiry {
+        Some(0)
+    } else {
+        expires_at.map(|_| 1)
+    };
     let publication =
         Publication::with_properties(topic, stored.properties.clone(), interval, stored.payload.clone());
     Some(LiveMessage {

@@ -20,6 +20,7 @@ use mqtt_topic::TopicName;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::observe::drops::Loss;
 use crate::routing::backlog::{Appending, GroupRoute};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::NodeBatch;
@@ -430,6 +431,11 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         // A bridge never sends a message back.
         if login.is_some_and(|login| login.is_bridge && *self.client == stream.name) {
             return;
+        }
+        if pending.message.has_zero_expiry()
+            && group.is_some_and(|group| !group.has_other("", true, dispatcher.cluster.node_id()))
+        {
+            return dispatcher.metrics.lost(Loss::Expired, &stream.name, 1);
         }
         let is_qos_0 = pending.message.qos == QoS::AtMostOnce;
         if is_qos_0 && (dispatcher.overload.sheds() || dispatcher.cluster.room().refuses_stream(stream.id)) {

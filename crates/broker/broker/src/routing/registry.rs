@@ -39,6 +39,8 @@ const STALLED_NAMES_MAX: usize = 3;
 #[derive(Clone, Debug)]
 pub(crate) struct Connected {
     pub(crate) epoch: Epoch,
+    /// The cluster's time at which its CONNECT was read.
+    pub(crate) arrived_ms: u64,
     pub(crate) address: SocketAddr,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) ended: Ended,
@@ -111,8 +113,6 @@ struct Clients {
 #[derive(Default, Debug)]
 struct Contenders {
     count: usize,
-    /// The `Contender::number` of the newest one.
-    latest: u64,
     /// The highest epoch that was fenced since the first of them began.
     fenced: Option<u64>,
 }
@@ -123,16 +123,6 @@ struct Contenders {
 pub(crate) struct Contender<'a> {
     registry: &'a Registry,
     client: ByteString,
-    number: u64,
-}
-
-impl Contender<'_> {
-    /// Whether a later connection to this node has asked for the same client id.
-    pub(crate) fn is_overtaken(&self) -> bool {
-        let clients = self.registry.part_of(&self.client);
-        let contenders = clients.contenders.get(&self.client);
-        contenders.is_some_and(|contenders| contenders.latest > self.number)
-    }
 }
 
 impl Drop for Contender<'_> {
@@ -164,27 +154,14 @@ impl Registry {
         self.part_of(client).connected.get(client).cloned()
     }
 
-    /// The number of connections on this node that have a client id, or contend for it.
-    pub(crate) fn contenders(&self, client: &str) -> usize {
-        let clients = self.part_of(client);
-        let contenders = clients
-            .contenders
-            .get(client)
-            .map_or(0, |contenders| contenders.count);
-        contenders + usize::from(clients.connected.contains_key(client))
-    }
-
     /// Adds a contender. Call it before the client's shard is asked, and keep the result until
     /// `enter`.
     pub(crate) fn contend(&self, client: ByteString) -> Contender<'_> {
         let mut clients = self.part_of(&client);
-        let contenders = clients.contenders.entry(client.clone()).or_default();
-        contenders.count += 1;
-        contenders.latest += 1;
+        clients.contenders.entry(client.clone()).or_default().count += 1;
         Contender {
             registry: self,
             client,
-            number: contenders.latest,
         }
     }
 
@@ -375,6 +352,7 @@ mod tests {
     fn connected(epoch: Epoch) -> Connected {
         Connected {
             epoch,
+            arrived_ms: 0,
             address: SocketAddr::from(([127, 0, 0, 1], 1)),
             mailbox: Mailbox::new(epoch.0, "c".into(), 100, 100, &QueueReservation::unlimited()),
             ended: Ending::new().1,
@@ -452,18 +430,6 @@ mod tests {
             registry.enter(contender, connected(Epoch(3))),
             "only a contender remembers"
         );
-    }
-
-    #[test]
-    fn a_contender_stays_overtaken_after_the_later_one_has_ended() {
-        let registry = Registry::default();
-        let first = registry.contend("c".into());
-        drop(registry.contend("other".into()));
-        assert!(!first.is_overtaken());
-        let second = registry.contend("c".into());
-        assert!(!second.is_overtaken());
-        assert!(registry.enter(second, connected(Epoch(1))));
-        assert!(first.is_overtaken());
     }
 
     #[test]

@@ -83,6 +83,8 @@ struct Batch {
     unstored: usize,
     /// Shards that failed to store their part, and why.
     failed: SmallVec<(ShardId, Reply), 1>,
+    /// Indexes of the wills that a newer retained message has kept out. They are not routed.
+    outdated: Vec<usize>,
     routed: oneshot::Sender<Routed>,
     /// Keeps other publishers from locking the topics until the destinations have answered.
     turn: Option<TopicTurn>,
@@ -246,8 +248,10 @@ fn publish_in_turn(
     let (routed, is_routed) = oneshot::channel();
     let mut commands: Vec<(ShardId, RoundRole, Vec<ShardCommand>)> = Vec::new();
     let mut published = Vec::with_capacity(count);
+    let mut shard_of_each = Vec::with_capacity(count);
     for message in messages {
         let shard = dispatcher.cluster.shards().shard_of_topic(&message.stored.topic);
+        shard_of_each.push(shard);
         let stored = dispatcher.cluster.shards().dated(message.stored);
         let mut command = retain(stored, message.published.source, message.may_sync_later);
         command.fence = message.published.fence.map(Box::new);
@@ -267,13 +271,19 @@ fn publish_in_turn(
         unstored: shards.len(),
         shards,
         failed: SmallVec::new(),
+        outdated: Vec::new(),
         routed,
         turn: Some(turn),
     });
     for (shard, role, commands) in commands {
         let later = Arc::clone(dispatcher);
+        let indexes = Vec::from_iter((0..count).filter(|index| shard_of_each[*index] == shard));
         let stored = move |result: Result<Vec<ShardResponse>, ProposeError>| {
-            later.retained_order.note_stored(id, shard, outcome(&result));
+            let answered = indexes.into_iter().zip(result.iter().flatten());
+            let outdated = answered.filter_map(|(index, response)| is_kept_out(response).then_some(index));
+            later
+                .retained_order
+                .note_stored(id, shard, outcome(&result), outdated.collect());
         };
         dispatcher
             .cluster
@@ -307,6 +317,11 @@ pub(super) fn retain(
     cluster::command(Command::Retain(retain))
 }
 
+/// Whether the topic has kept the message that it had.
+fn is_kept_out(response: &ShardResponse) -> bool {
+    matches!(&response.response, Some(proto::shard_response::Response::Done(done)) if done.existed == [true])
+}
+
 /// The reply to a batch, which is committed whole or not at all.
 pub(super) fn outcome(result: &Result<Vec<ShardResponse>, ProposeError>) -> Reply {
     match result {
@@ -329,12 +344,13 @@ impl RetainedOrder {
         id
     }
 
-    fn note_stored(&self, id: u64, shard: ShardId, reply: Reply) {
+    fn note_stored(&self, id: u64, shard: ShardId, reply: Reply, outdated: Vec<usize>) {
         let mut waiting = self.waiting.lock();
         let Some(batch) = waiting.batches.get_mut(&id) else {
             return;
         };
         batch.unstored -= 1;
+        batch.outdated.extend(outdated);
         if is_failure(reply) {
             batch.failed.push((shard, reply));
         }
@@ -438,7 +454,10 @@ impl Batch {
 
     fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>, routes: &LookedUp) {
         let result_of = |message| self.failure(dispatcher, message).map(RoutingResult::failed);
-        let failed: Vec<_> = self.messages.iter().map(result_of).collect();
+        let mut failed: Vec<_> = self.messages.iter().map(result_of).collect();
+        for index in self.outdated {
+            failed[index] = Some(RoutingResult::failed(Ok(Decision::NoSubscribers)));
+        }
         let mut messages = self.messages;
         let mut is_routed = failed.iter().map(Option::is_none);
         messages.retain(|_| is_routed.next().unwrap_or(false));
@@ -522,6 +541,7 @@ mod tests {
             is_urgent: true,
             unstored: shards.len(),
             failed: SmallVec::new(),
+            outdated: Vec::new(),
             routed: oneshot::channel().0,
         })
     }
@@ -540,11 +560,11 @@ mod tests {
         let third = enter(&order, &[ShardId(3)]);
         let other = enter(&order, &[ShardId(4)]);
         for (batch, shard) in [(third, 3), (second, 2), (second, 3), (other, 4), (first, 2)] {
-            order.note_stored(batch, ShardId(shard), Ok(Decision::Taken));
+            order.note_stored(batch, ShardId(shard), Ok(Decision::Taken), Vec::new());
         }
         assert_eq!(ready(&order), [4], "all others are behind the first batch");
 
-        order.note_stored(first, ShardId(1), Err(Fault::Unconfirmed));
+        order.note_stored(first, ShardId(1), Err(Fault::Unconfirmed), Vec::new());
 
         assert_eq!(ready(&order), [1, 2, 3]);
         assert!(order.is_empty());

@@ -19,7 +19,6 @@ use super::stream::{Stream, Target};
 const SLICES_MAX: usize = 64;
 const NO_LIMITS: DecodeLimits = DecodeLimits {
     packet_size_max: PACKET_SIZE_MAX,
-    topic_levels_max: u16::MAX,
     user_properties_max: u16::MAX,
 };
 

@@ -23,6 +23,7 @@ use super::session::{Options, SessionId, StoredSession};
 use super::sources::SourceCommand;
 use super::tick::sweep_after;
 use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer, record};
+use crate::protocol;
 
 /// The most deliveries that make room for one message. A limit that is far below a queue's length is
 /// reached over many messages.
@@ -126,7 +127,9 @@ impl ShardState {
         };
         let without_room = Vec::from_iter(matches.iter().map(|found| found.session).filter(lacks_room));
         options.without_room = &without_room;
-        let is_expired = is_past(publication.expires_at_ms, context.now_ms);
+        let is_expired = matches
+            .iter()
+            .all(|found| self.is_expired_for(context, &publication, found));
         let may_be_refused =
             command.is_returnable || if_untaken == IfUntaken::Return && !without_room.is_empty();
         let is_refused_by_all =
@@ -188,6 +191,17 @@ impl ShardState {
             })
     }
 
+    /// Whether a message comes too late for a session. With the expiry 0, it does for an absent one.
+    fn is_expired_for(&self, context: &ApplyContext, publication: &Publication, found: &Match) -> bool {
+        is_past(publication.expires_at_ms, context.now_ms)
+            || publication.has_zero_expiry
+                && context.protocol >= protocol::ZERO_EXPIRY
+                && !self
+                    .sessions
+                    .get(found.session)
+                    .is_some_and(|session| session.connected)
+    }
+
     pub(super) fn is_queuing_online(&self, found: &Match) -> bool {
         let session = self.sessions.get(found.session);
         found.options.qos > 0 && session.is_some_and(|session| session.connected)
@@ -246,7 +260,7 @@ impl ShardState {
             }
             let session = of_session[0].session;
             let dropped_before = counts.dropped;
-            let queued = if is_past(publication.expires_at_ms, context.now_ms) {
+            let queued = if self.is_expired_for(context, &publication, &of_session[0]) {
                 self.count_dropped(session, DropReason::Expired, 1, effects);
                 Err(ReceiptKind::Expired)
             } else if options.lacks_room(session) && !self.may_overdraw(session, options) {

@@ -373,5 +373,6 @@ fn backup_owner(backup: u64, epoch: u64) -> Owner {
         node: 0,
         incarnation: backup,
         epoch,
+        arrived_ms: 0,
     }
 }

@@ -14,6 +14,7 @@ use prost::Message;
 
 use super::ShardState;
 use super::announce::Announcements;
+use super::arrivals::Arrivals;
 use super::assignments::Assignments;
 use super::bars::Bars;
 use super::deadlines::Due;
@@ -101,7 +102,7 @@ impl ShardState {
         #[rustfmt::skip]
         let Self {
             applied, last_epoch, downtime_until_ms, sources, assignments, origins, receipt_turns, fences, bars,
-            downtime_ms, queue_room,
+            downtime_ms, queue_room, arrivals,
             // These have a `Kind` of their own.
             outbox, deferred, timers, partitions, announcements, sessions: _, messages: _, retained: _,
             // A restore rebuilds these.
@@ -122,6 +123,7 @@ impl ShardState {
             origins: origins.encode(),
             fences: fences.encode(),
             bars: bars.encode(),
+            arrivals: arrivals.encode(),
             unannounced_at: announcements.withdrawn_at(),
             streams_version: partitions.version,
             receipts: deferred.next_number() - 1,
@@ -232,6 +234,7 @@ impl RecordsByKind {
             origins: Origins::restore(shard.origins),
             fences: Fences::restore(&shard.fences),
             bars: Bars::restore(shard.bars),
+            arrivals: Arrivals::restore(&shard.arrivals),
             announcements: Announcements::restore(shard.unannounced_at),
             partitions: Partitions::restore(shard.streams_version, partitions, &mut messages)?,
             messages,

@@ -12,10 +12,12 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    Connect, Connected, Disconnect, DisconnectReason, EndSession, Ending, LastDisconnect, NodeDown, Owner,
-    PastConnection, ReceiptKind, ShardResponse, Will, rejected::Reason, shard_response::Response,
+    Connect, Connected, Disconnect, DisconnectReason, EndSession, Ending, LastDisconnect, NodeDown,
+    Overtaken, Owner, PastConnection, ReceiptKind, ShardResponse, Will, rejected::Reason,
+    shard_response::Response,
 };
 
+use super::arrivals::arrival_of;
 use super::deadlines::Due;
 use super::end::Unfinished;
 use super::messages::MessageId;
@@ -49,6 +51,10 @@ impl ShardState {
         if live.is_some_and(|live| is_closed_to(live, &command)) {
             return answer::rejected(Reason::OtherUser);
         }
+        if self.is_overtaken(context, &command) {
+            let now_ms = context.now_ms;
+            return answer::of(Response::Overtaken(Overtaken { now_ms }));
+        }
         if let Some(owner) = self.owner_to_wait_for(&command) {
             return answer::of(Response::Owned(owner));
         }
@@ -74,6 +80,7 @@ impl ShardState {
             node: command.node,
             incarnation: command.incarnation,
             epoch: self.last_epoch,
+            arrived_ms: arrival_of(context, &command),
         };
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return answer::malformed();
@@ -141,6 +148,7 @@ impl ShardState {
             node,
             incarnation,
             epoch,
+            ..
         } = session.owner;
         effects.push(Effect::OwnerLost {
             client: Arc::clone(client),
@@ -270,6 +278,7 @@ impl ShardState {
         if let Some(grace_s) = command.will_grace_s {
             self.set_grace(id, grace_s);
         }
+        self.date_will(context, id, command.lost_at_ms);
         if command.reason != 0 {
             self.note_disconnect(context, id, command.reason, command.reason_code, effects);
         }
@@ -413,6 +422,7 @@ impl ShardState {
                     self.note_disconnect(context, id, DisconnectReason::NodeDown.into(), None, effects);
                 }
                 self.report_departure(context, id, DisconnectReason::NodeDown.into(), effects);
+                self.date_will(context, id, 0);
                 self.connection_lost(context, id, None, effects);
                 self.report_if_away(context, id, 0, effects);
             }

@@ -100,6 +100,8 @@ impl ShardState {
         let Some((client, session)) = self.sessions.remove(id) else {
             return;
         };
+        self.arrivals
+            .add(&client, session.owner.arrived_ms, context.now_ms);
         self.totals.sessions -= 1;
         self.totals.queued_messages -= session.queue.len();
         self.totals.queued_bytes -= session.queue.bytes();

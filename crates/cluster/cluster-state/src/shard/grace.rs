@@ -5,12 +5,22 @@
 
 use std::sync::Arc;
 
-use cluster_proto::Will;
+use cluster_proto::{Publication, Will};
 
 use super::connect::after;
 use super::deadlines::Due;
 use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, ShardState};
+use crate::protocol;
+
+/// The clients of a failed node may have been elsewhere for this long when it is declared down.
+const NODE_SILENCE_MS: u64 = 10_000;
+
+/// Whether a will has waited while another client has stored a newer message. A device with a
+/// random client id is such a client when it returns.
+pub(super) fn is_outdated(will: &Publication, retained: &Publication) -> bool {
+    will.as_of_ms != 0 && retained.as_of_ms > will.as_of_ms && retained.publisher != will.publisher
+}
 
 impl StoredSession {
     /// Whether the session has ended, and is kept only for the grace of its will.
@@ -52,6 +62,24 @@ impl ShardState {
         let id = self.sessions.insert(client, session);
         self.totals.sessions += 1;
         self.sessions.session_changed(id);
+    }
+
+    /// Records in a retained will with a grace when its connection was lost. The time is 0 if
+    /// its node could not tell.
+    pub(super) fn date_will(&mut self, context: &ApplyContext, id: SessionId, lost_at_ms: u64) {
+        let will = self.sessions.get(id).and_then(|session| session.will.as_ref());
+        if context.protocol >= protocol::DATED_VALUES
+            && let Some(mut will) = will.filter(|will| will.grace_s > 0).map(|will| will.decode())
+            && let Some(publication) = &mut will.publication
+            && publication.retain
+        {
+            publication.as_of_ms = if lost_at_ms == 0 {
+                context.now_ms.saturating_sub(NODE_SILENCE_MS)
+            } else {
+                lost_at_ms
+            };
+            self.sessions.replace_will(id, Some(will));
+        }
     }
 
     /// Changes the grace of a connected session's will.

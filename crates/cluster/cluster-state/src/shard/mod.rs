@@ -11,6 +11,7 @@ mod acknowledge;
 mod announce;
 mod answer;
 mod append;
+mod arrivals;
 mod assignments;
 mod backup;
 mod bars;
@@ -70,6 +71,7 @@ use mqtt_topic::FilterTree;
 use crate::Fences;
 
 pub use absence::{FORGOTTEN_AFTER_MS, ForgottenSession};
+pub use arrivals::is_later;
 pub use backup::{MessageCopy, SessionCopy};
 pub use connect::is_other_user;
 pub use effect::{DropReason, DropReceiver, Effect, EndReason, StreamDrop};
@@ -87,6 +89,7 @@ pub use view::{OwnedSession, QueueItem, SessionView};
 
 use announce::Announcements;
 use append::Match;
+use arrivals::Arrivals;
 use assignments::Assignments;
 use bars::Bars;
 use deadlines::Deadlines;
@@ -141,6 +144,8 @@ pub struct ShardState {
     /// The room for long queues, according to the leader. `None` before protocol 10.
     queue_room: Option<QueueRoom>,
     sessions: Sessions,
+    /// The last connections of ended sessions, which earlier CONNECTs must not follow.
+    arrivals: Arrivals,
     /// All plain (not shared) subscriptions.
     filters: FilterTree<Subscribers>,
     /// The members of shared subscriptions, by complete filter (`$share/…`).

@@ -17,8 +17,9 @@ use super::deadlines::{Deadlines, Due};
 use super::messages::{is_past, size_of};
 use super::sources::SourceCommand;
 use super::tenants::{OWNER_PREFIX, Tally};
-use super::{ApplyContext, ShardState, TenantKey, answer, record, subscribe};
+use super::{ApplyContext, ShardState, TenantKey, answer, grace, record, subscribe};
 use crate::encoding::{Changes, named};
+use crate::protocol;
 
 /// Filters with more levels are compared with every topic, instead of searched level by level.
 const LEVELS_MAX: usize = 64;
@@ -389,11 +390,17 @@ impl ShardState {
     }
 
     pub(super) fn retain(&mut self, context: &ApplyContext, command: Retain) -> ShardResponse {
-        let Some(publication) = command.publication else {
+        let Some(mut publication) = command.publication else {
             return answer::malformed();
         };
         if publication.topic.is_empty() || publication.topic.len() > record::NAME_BYTES_MAX {
             return answer::malformed();
+        }
+        let present = self.retained.topics.get(publication.topic.as_str());
+        let present = present.filter(|one| !is_past(one.expires_at_ms, context.now_ms));
+        // This comes first, so that a repetition gets the same answer and is not routed either.
+        if present.is_some_and(|present| grace::is_outdated(&publication, present)) {
+            return answer::existed(vec![true]);
         }
         if self
             .sources
@@ -407,13 +414,18 @@ impl ShardState {
             command.source_gaps.as_deref(),
             SourceCommand::Retain,
         );
-        let present = || self.retained.topics.get(publication.topic.as_str());
-        if command.only_if_missing && present().is_some_and(|one| !is_past(one.expires_at_ms, context.now_ms))
-        {
+        if command.only_if_missing && present.is_some() {
             return answer::existed(vec![true]);
         }
+        if context.protocol >= protocol::DATED_VALUES {
+            // A will that has waited gets no time, so that it does not keep other wills out.
+            let has_waited = publication.as_of_ms != 0;
+            publication.as_of_ms = if has_waited { 0 } else { context.now_ms };
+        }
+        let is_expired = is_past(publication.expires_at_ms, context.now_ms)
+            || publication.has_zero_expiry && context.protocol >= protocol::ZERO_EXPIRY;
         // An empty payload deletes the retained message. [MQTT-3.3.1-6]
-        if publication.payload.is_empty() || is_past(publication.expires_at_ms, context.now_ms) {
+        if publication.payload.is_empty() || is_expired {
             self.retained
                 .remove(&publication.topic.as_str().into(), &mut self.deadlines);
         } else {

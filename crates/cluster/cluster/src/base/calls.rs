@@ -78,6 +78,7 @@ calls! {
     // Retained messages
     PublishRetained as Body::PublishRetained => RetainedPublished(RetainedPublished), Waiting, ROUTING_CALL;
     LockTopics as Body::LockTopics => Done(Empty), Waiting, PROMPT_CALL;
+    AwaitRouted as Body::AwaitRouted => Done(Empty), Waiting, POLLING_CALL;
     SurveyRetained as Body::SurveyRetained => RetainedSurvey(RetainedSurvey), Data, PROMPT_CALL;
     ReadRetained as Body::ReadRetained => Retained(Retained), Data, READ_CALL;
     ReadRetainedPages as Body::ReadRetainedPages => RetainedPages(RetainedPages), Data, READ_CALL;

@@ -159,6 +159,8 @@ flags! {
     admits_all,
     /// A waiting CONNECT is proposed although its client has closed the connection.
     admits_gone_clients,
+    /// CONNECTs take effect in the order of their commits, even after a later connection.
+    ignores_arrivals,
     /// A will gets no grace.
     skips_will_grace,
     /// The CONNECTs for all shards wait in one queue.
@@ -217,6 +219,10 @@ flags! {
     grants_all_topic_locks,
     /// A locked batch of a publisher's messages is routed without waiting for the one before it.
     overtakes_batches,
+    /// A new subscription gets a retained message while earlier values are still being routed.
+    overtakes_routing,
+    /// A connection that a fault ends does not acknowledge the messages behind the failed one.
+    withholds_last_answers,
     /// Sessions age while the whole cluster is off, whatever their interval.
     counts_downtime,
 }

@@ -355,6 +355,7 @@ impl Node {
             },
             Body::ReadIndex(request) => self.shards.answer_read_index(request).await,
             Body::ReadRetained(request) => self.shards.answer_retained(request).await,
+            Body::AwaitRouted(request) => self.shards.answer_routed(request).await,
             Body::SurveyRetained(request) => self.shards.answer_survey(request).await,
             Body::ReadRetainedPages(request) => self.shards.answer_retained_pages(request).await,
             Body::KeepBodies(request) => self.shards.answer_keep_bodies(request).await,

@@ -45,6 +45,7 @@ impl Sessions {
     pub async fn connect(&self, mut connect: Connect) -> Result<ShardResponse, ProposeError> {
         let shard = self.shards.shard_of_client(&connect.client);
         connect.records_takeover = true;
+        fault!(self.local.config.faults, ignores_arrivals => connect.arrived_ms = 0);
         let mut first_owner = None;
         let mut answer = self
             .request_in_parts(shard, &mut first_owner, |release_max, is_ending| {

@@ -8,12 +8,14 @@
 //! Without a lock, messages with several leaders stay in order only by going to one leader after
 //! the other, with a commit each. So a refused lock is tried again for about as long as that
 //! takes.
+//!
+//! A leader's turns and locks also tell a new subscriber which values are still on their way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_proto::{Empty, LockTopics, NodeId, call_response, failed::Reason};
+use cluster_proto::{AwaitRouted, Empty, LockTopics, NodeId, Publication, call_response, failed::Reason};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,12 +24,17 @@ use super::{Shards, TopicTurn};
 use crate::base::times::TOPIC_LOCK_RENEWAL;
 use crate::base::{Ask, fault};
 use crate::local::failed;
+use crate::time::Clock;
 
 /// The time for which a refused lock is tried again, for each change of leader among its topics.
 const PATIENCE_PER_CHANGE: Duration = Duration::from_millis(5);
 /// The limit of that time. Messages of others wait meanwhile at the leaders that have agreed.
 const PATIENCE_MAX: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_millis(3);
+/// A retained message that was stored longer ago counts as routed.
+const RECENT_MS: u64 = 10_000;
+/// The longest wait for retained messages to be routed. A lost shard may hold them up for longer.
+const ROUTED_WAIT: Duration = Duration::from_secs(2);
 
 /// The right to store and route the retained messages of some topics. It ends when this is dropped.
 pub struct TopicLock {
@@ -149,6 +156,42 @@ impl Shards {
             call_response::Body::Done(Empty {})
         } else {
             failed(Reason::Busy, None)
+        }
+    }
+
+    /// Waits until the retained messages of a page, and all earlier ones of their topics, have reached
+    /// their subscribers. Returns false if a leader has not confirmed that in time.
+    pub async fn await_routed(&self, messages: &[(usize, Publication)]) -> bool {
+        fault!(self.local.config.faults, overtakes_routing => return true);
+        let now_ms = self.local.clock.now_ms();
+        let mut requests: BTreeMap<Option<NodeId>, AwaitRouted> = BTreeMap::new();
+        for (_, message) in messages {
+            // Before protocol 10, leaders do not know the request, and no message has a time.
+            if message.as_of_ms != 0 && now_ms <= message.as_of_ms + RECENT_MS {
+                let request = requests.entry(self.leader_elsewhere(&message.topic)).or_default();
+                request.topics.push(message.topic.clone());
+            }
+        }
+        let mut answers = Vec::new();
+        for (leader, request) in requests {
+            answers.push(self.ask_routed(leader, request));
+        }
+        let answers = timeout(ROUTED_WAIT, join_all(answers)).await;
+        answers.is_ok_and(|answers| !answers.contains(&false))
+    }
+
+    async fn ask_routed(&self, leader: Option<NodeId>, request: AwaitRouted) -> bool {
+        if let (Some(leader), Some(peers)) = (leader, &self.local.links.peers) {
+            return peers.ask(leader, request).await.is_ok();
+        }
+        self.topic_turns.await_present(&request.topics).await;
+        true
+    }
+
+    pub(crate) async fn answer_routed(&self, request: AwaitRouted) -> call_response::Body {
+        match timeout(ROUTED_WAIT, self.topic_turns.await_present(&request.topics)).await {
+            Ok(()) => call_response::Body::Done(Empty {}),
+            Err(_) => failed(Reason::Busy, None),
         }
     }
 

@@ -10,7 +10,7 @@
 //! - A lock never waits here. It is refused if another owner has locked one of its topics, or if
 //!   a turn exists for one. So locks can neither block each other nor starve the leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -27,15 +27,26 @@ use crate::base::times::{TOPIC_LOCK_RENEWAL, TOPIC_LOCK_TIME};
 pub(super) struct TopicTurns {
     state: Mutex<State>,
     released: Notify,
+    /// Signals the end of any turn or lock.
+    ended: Notify,
 }
 
 #[derive(Default)]
 struct State {
     /// The topics in use, by their hashes. Two with the same hash merely share their turns.
     topics: HashMap<u64, TopicUsers>,
-    /// The topic hashes and the expiry time of each lock, by its owner and number.
-    locks: BTreeMap<(u64, u64), (Vec<u64>, Instant)>,
+    /// The claim and the expiry time of each lock, by its owner and number.
+    locks: BTreeMap<(u64, u64), (Claim, Instant)>,
+    /// The topic hashes of all claims, each with the number of its claim.
+    claimed: BTreeSet<(u64, u64)>,
+    last_claim: u64,
     swept_at: Option<Instant>,
+}
+
+/// The topic hashes of a turn or lock. Claims are numbered in the order in which they begin.
+struct Claim {
+    number: u64,
+    keys: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -51,7 +62,7 @@ struct TopicUsers {
 /// everywhere.
 pub struct TopicTurn {
     turns: Arc<TopicTurns>,
-    keys: Vec<u64>,
+    claim: Claim,
 }
 
 /// A hash that stands for a client id or a topic while messages are kept in order.
@@ -68,7 +79,22 @@ impl TopicTurns {
         }
         TopicTurn {
             turns: Arc::clone(self),
-            keys,
+            claim: state.claim(keys),
+        }
+    }
+
+    /// Waits for the end of the turns and locks that these topics have now. Later ones do not
+    /// count, because a busy topic may never be without one.
+    pub(super) async fn await_present(&self, topics: &[String]) {
+        let last = self.state.lock().last_claim;
+        for key in topics.iter().map(|topic| name_hash(topic)) {
+            loop {
+                let ended = self.ended.notified();
+                if !self.state.lock().is_claimed(key, last) {
+                    break;
+                }
+                ended.await;
+            }
         }
     }
 
@@ -81,6 +107,7 @@ impl TopicTurns {
             if state.release_lock(id) {
                 self.released.notify_waiters();
             }
+            self.ended.notify_waiters();
             return true;
         }
         if let Some((_, expiry)) = state.locks.get_mut(&id) {
@@ -98,27 +125,42 @@ impl TopicTurns {
             users.locks += 1;
             users.owner = request.owner;
         }
-        state.locks.insert(id, (keys, end));
+        let claim = state.claim(keys);
+        state.locks.insert(id, (claim, end));
         true
     }
 }
 
 impl State {
+    fn claim(&mut self, keys: Vec<u64>) -> Claim {
+        self.last_claim += 1;
+        let number = self.last_claim;
+        self.claimed.extend(keys.iter().map(|key| (*key, number)));
+        Claim { number, keys }
+    }
+
+    /// Whether a topic has a claim with a number up to `last`.
+    fn is_claimed(&mut self, key: u64, last: u64) -> bool {
+        self.sweep();
+        self.claimed.range((key, 0)..=(key, last)).next().is_some()
+    }
+
     /// Removes a lock. Returns true if a turn waits for one of its topics.
     fn release_lock(&mut self, id: (u64, u64)) -> bool {
-        let Some((keys, _)) = self.locks.remove(&id) else {
+        let Some((claim, _)) = self.locks.remove(&id) else {
             return false;
         };
         let mut is_awaited = false;
-        self.leave(&keys, |users| {
+        self.leave(&claim, |users| {
             users.locks -= 1;
             is_awaited |= users.messages > 0;
         });
         is_awaited
     }
 
-    fn leave(&mut self, keys: &[u64], mut count_down: impl FnMut(&mut TopicUsers)) {
-        for key in keys {
+    fn leave(&mut self, claim: &Claim, mut count_down: impl FnMut(&mut TopicUsers)) {
+        for key in &claim.keys {
+            self.claimed.remove(&(*key, claim.number));
             let Some(users) = self.topics.get_mut(key) else {
                 continue;
             };
@@ -152,7 +194,7 @@ impl TopicTurn {
     pub fn has_come(&self) -> bool {
         let mut state = self.turns.state.lock();
         state.sweep();
-        self.keys.iter().all(|key| state.topics[key].locks == 0)
+        self.claim.keys.iter().all(|key| state.topics[key].locks == 0)
     }
 
     /// Waits until the locks on the topics are released, or have expired.
@@ -173,7 +215,8 @@ impl Drop for TopicTurn {
         self.turns
             .state
             .lock()
-            .leave(&self.keys, |users| users.messages -= 1);
+            .leave(&self.claim, |users| users.messages -= 1);
+        self.turns.ended.notify_waiters();
     }
 }
 
@@ -204,6 +247,28 @@ mod tests {
         assert!(turn.has_come());
         drop(turn);
         assert!(turns.state.lock().topics.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_reader_waits_only_for_the_earlier_users_of_its_topics() {
+        use futures_util::FutureExt;
+
+        let turns = Arc::<TopicTurns>::default();
+        let topics = ["a".to_owned(), "b".to_owned()];
+        let _other = turns.enter(["c"].into_iter());
+        let earlier = turns.enter(["a"].into_iter());
+        turns.try_lock(&request(1, 1, "b"));
+        let mut waiting = Box::pin(turns.await_present(&topics));
+        assert!((&mut waiting).now_or_never().is_none());
+
+        let _later = turns.enter(["a"].into_iter());
+        turns.try_lock(&request(1, 2, "b"));
+        turns.try_lock(&request(1, 2, ""));
+        drop(earlier);
+        assert!((&mut waiting).now_or_never().is_none());
+
+        turns.try_lock(&request(1, 1, ""));
+        assert!(waiting.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -63,7 +63,8 @@ impl Session {
             omit_topic: false,
             message_expiry_interval: delivery.expires_at.map(|_| 1),
         };
-        self.fits(&delivery.publication, &head)
+        let encoded = self.percent_encoded(&delivery.publication);
+        self.fits(encoded.as_deref().unwrap_or(&delivery.publication), &head)
     }
 
     /// The PUBACKs of lent messages since the last call.

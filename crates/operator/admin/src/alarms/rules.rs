@@ -203,7 +203,7 @@ pub(super) const RULES: &[Rule] = &[
         metric: "flotilla_messages_dropped_total",
         only: Some((
             "reason",
-            "queue_full|too_large|session_ended|declined|rate_limited|no_room|control_characters",
+            "queue_full|too_large|session_ended|declined|rate_limited|no_room|control_characters|unknown_alias",
         )),
         subject: Subject::Label("reason"),
         test: Test::Events,
@@ -220,8 +220,8 @@ pub(super) const RULES: &[Rule] = &[
         subject: Subject::Cluster,
         test: Test::Events,
         title: "Messages have control characters",
-        text: "Some libraries close their connection at such a topic or property, and get it again for \
-               ever. Correct the publisher. `mqtt.control_characters = \"refuse\"` protects subscribers.",
+        text: "Correct the publisher. `mqtt.control_characters` decides whether such a topic or property is \
+               percent-encoded, refused, or sent unchanged, which stops some libraries.",
         page: "clients",
         ..POSITIVE
     },

@@ -114,10 +114,6 @@ pub(super) fn convert(
         }
     }
     sums(listeners, output, findings);
-    // EMQX sends one copy of a message for each matching subscription.
-    output
-        .section("mqtt")
-        .set("copy_per_subscription_identifier", true);
     for (name, key) in FEATURES {
         let switches: Vec<_> = listeners
             .iter()

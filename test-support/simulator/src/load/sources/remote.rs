@@ -14,7 +14,6 @@ const WINDOW: usize = 20;
 const LOOK: Duration = Duration::from_millis(100);
 const LIMITS: DecodeLimits = DecodeLimits {
     packet_size_max: 1 << 16,
-    topic_levels_max: 16,
     user_properties_max: 16,
 };
 

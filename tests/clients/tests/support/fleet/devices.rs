@@ -25,8 +25,6 @@ const DIAGNOSTICS_MAX: usize = 40;
 
 /// A group of devices in one process, which ends with this value. Each gets the messages of all.
 pub(super) struct Devices {
-    pub(super) library: Library,
-    pub(super) version: Version,
     /// The first level of their topics.
     pub(super) group: String,
     process: Daemon,
@@ -54,8 +52,6 @@ impl Devices {
             process: Daemon::start(command.args(&client_ids), &log)?,
             counted_bytes: 0,
             tally: Tally::new(&client_ids),
-            library,
-            version,
             group,
         })
     }

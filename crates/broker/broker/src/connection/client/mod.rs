@@ -15,8 +15,9 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use cluster::fault;
 use cluster::proto::{DisconnectReason, LastDisconnect};
+use config::ControlCharacters;
 use mqtt_codec::{PacketCounts, ProtocolVersion, ReasonCode, WriteQueue};
-use mqtt_session::{Delivery, Session};
+use mqtt_session::{Delivery, DisallowedText, Session};
 use tokio::time::Instant;
 
 use crate::auth::client_access::{ClientAccess, Denied};
@@ -101,8 +102,12 @@ impl Client {
 
     /// Gives the session the settings that apply to open connections, too.
     pub(super) fn reload_settings(&mut self) {
-        let withholds = self.node.refuses_control_characters();
-        self.session.withhold_control_characters(withholds);
+        let treatment = match self.node.live().mqtt.control_characters {
+            ControlCharacters::Encode => DisallowedText::Encode,
+            ControlCharacters::Allow => DisallowedText::Send,
+            ControlCharacters::Refuse => DisallowedText::Withhold,
+        };
+        self.session.treat_disallowed_text(treatment);
     }
 
     /// The client id, in the cluster's view.

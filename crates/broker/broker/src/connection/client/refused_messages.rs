@@ -3,6 +3,7 @@
 
 use cluster::RefusalKind as Kind;
 use mqtt_codec::ReasonCode;
+use mqtt_session::ProtocolError;
 
 use crate::limits::decision::{Decision, Fault};
 use crate::limits::refusal::Limited;
@@ -31,6 +32,7 @@ pub(crate) enum Failure {
     InvalidTimer(&'static str),
     /// A repeated message has only a topic alias of an earlier connection.
     UnknownAlias,
+    BeyondLimit(ProtocolError),
     ControlCharacters(Decision),
     OversizedDelivery,
 }
@@ -48,12 +50,13 @@ impl Failure {
             Self::UnknownAlias => Cause::new(
                 Kind::Protocol,
                 "a repeated message has only a topic alias of an earlier connection",
-                "Paho for Java does this: set limits.topic_alias_maximum = 0, and it loses no message",
+                "Paho for Java does this: remove limits.topic_alias_maximum, and it loses no message",
             ),
+            Self::BeyondLimit(error) => Cause::protocol(&error),
             Self::ControlCharacters(_) => Cause::new(
                 Kind::Protocol,
                 CONTROL_CHARACTERS,
-                "remove it in the client; mqtt.control_characters protects subscribers from it",
+                "remove it in the client, or change mqtt.control_characters",
             ),
             Self::QueuesFull => Cause::queues_full(),
             Self::Withheld => Cause::limited(Limited::FairShare),
@@ -173,6 +176,7 @@ impl Client {
             Failure::Rejected(decision) | Failure::ControlCharacters(decision) => {
                 ("publish", Some(decision.code()))
             }
+            Failure::BeyondLimit(error) => ("publish", Some(error.reason_code)),
             Failure::OversizedDelivery => ("deliver", None),
         };
         Refused {

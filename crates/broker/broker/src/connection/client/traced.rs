@@ -23,7 +23,6 @@ impl Traced {
         // No limits apply to packets that this node has encoded.
         let limits = DecodeLimits {
             packet_size_max: PACKET_SIZE_MAX,
-            topic_levels_max: u16::MAX,
             user_properties_max: u16::MAX,
         };
         Self {

@@ -5,9 +5,9 @@
 //! (a *kick*), and then proposes `Connect` to the shard, the Raft group that stores the session. If
 //! the shard names another owner, B kicks that one and tries again.
 //!
-//! Each owner gets a higher *epoch*, and the shard rejects the commands of earlier ones. A slow
-//! CONNECT is *overtaken* if its client has connected again meanwhile, and is then refused. So is
-//! an *abandoned* one, whose stream has ended, if it would close another connection.
+//! Each owner gets a higher *epoch*, and the shard rejects the commands of earlier ones. It also
+//! rejects a CONNECT that is *overtaken*: one that arrived before another connection of its client.
+//! A connection is closed ahead of the shard's answer only if it is known to be the earlier one.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -17,7 +17,7 @@ use admission::Priority;
 use bytestring::ByteString;
 use cluster::proto::{self, Connected, rejected::Reason, shard_response::Response};
 use cluster::{
-    ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, TAKEOVER_WAIT,
+    ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, TAKEOVER_WAIT, is_later,
 };
 use config::ClientIds;
 use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, WriteQueue};
@@ -40,9 +40,6 @@ use super::renewed_token::{self, may_resume};
 use super::waiting::not_admitted;
 use super::{CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
 
-/// A CONNECT that has waited this long does not close a connection that was opened meanwhile. Its
-/// client may have given up, and opened that one.
-const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
 /// Time for a connection that its client has closed to leave its session. A client that closes its
 /// side right after each CONNECT must not be refused because of its previous connection.
 const LEAVING_WAIT: Duration = Duration::from_millis(100);
@@ -66,6 +63,10 @@ enum Acquisition {
     Taken(Connected),
     /// The CONNECT was not applied, because the named connection has to close first.
     OwnedBy(proto::Owner),
+    /// The CONNECT was not applied, because it may be overtaken. This is the shard's time.
+    Overtaken {
+        now_ms: u64,
+    },
 }
 
 impl<S: Stream> PendingConnection<'_, S> {
@@ -84,11 +85,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
-        self.check_not_abandoned(&connect).await?;
         self.check_user(&connect)?;
-        self.check_not_overtaken(&connect)?;
         let contender = node.registry.contend(connect.client.clone());
-        let connected = self.take_session(&connect, &ticket, &contender).await?;
+        let connected = self.take_session(&connect, &ticket).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
         let persistent = connected.session_present || connect.handshake.session_expiry_interval > 0;
         let (mut attachment, facts) =
@@ -161,36 +160,18 @@ impl<S: Stream> PendingConnection<'_, S> {
         Ok(())
     }
 
-    /// Refuses an abandoned CONNECT if another connection has its client id, or contends for it.
-    async fn check_not_abandoned(&mut self, connect: &CheckedConnect) -> Result<(), Refusal> {
-        let is_in_use = |this: &Self| {
-            this.node.registry.contenders(&connect.client) > 0 || this.known_owner(connect).is_some()
-        };
-        if is_in_use(self) && self.has_ended() {
-            Box::pin(sleep(LEAVING_WAIT)).await;
-            if is_in_use(self) {
-                return self.check_still_open();
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses a CONNECT whose client has connected to this node again during a slow login.
-    fn check_not_overtaken(&self, connect: &CheckedConnect) -> Result<(), Refusal> {
-        let waited = self.opened.elapsed();
-        if waited > OVERTAKEN_AFTER
-            && let Some(other) = self.node.registry.get(&connect.client)
-            && other.facts.since_ms + waited.as_millis() as u64 > self.node.clock.now_ms()
-        {
-            return Err(Refusal::unavailable(connect.handshake.version, OVERTAKEN));
-        }
-        Ok(())
+    /// The time at which the CONNECT was read, on a clock that shows `now_ms`.
+    fn arrival_by(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.opened.elapsed().as_millis() as u64)
     }
 
     /// The connection on another node that can be closed without asking the shard first.
-    fn known_owner(&self, connect: &CheckedConnect) -> Option<proto::Owner> {
+    fn known_owner(&mut self, connect: &CheckedConnect, arrived_ms: u64) -> Option<proto::Owner> {
         let sessions = self.node.cluster.sessions();
         let owner = sessions.owner_elsewhere(&connect.client)?;
+        if is_later(owner.arrived_ms, arrived_ms) || self.has_ended() {
+            return None;
+        }
         if !self.binds_users() {
             return Some(owner);
         }
@@ -200,12 +181,18 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 
     /// Closes the previous connection with this client id on this node. Returns whether there was
-    /// one.
-    async fn close_previous(&self, connect: &CheckedConnect) -> bool {
+    /// one. Fails if that connection may be the later one.
+    async fn close_previous(&mut self, connect: &CheckedConnect, arrived_ms: u64) -> Result<bool, Refusal> {
         let CheckedConnect { client, access, .. } = connect;
+        if self.node.registry.get(client).is_some() && self.has_ended() {
+            Box::pin(sleep(LEAVING_WAIT)).await;
+        }
         let Some(previous) = self.node.registry.get(client) else {
-            return false;
+            return Ok(false);
         };
+        if is_later(previous.arrived_ms, arrived_ms) || self.has_ended() {
+            return Err(Refusal::unavailable(connect.handshake.version, OVERTAKEN));
+        }
         self.audit_takeover(client, access, Some(&previous.address.to_string()), None);
         previous.mailbox.take_over(Some(Successor {
             address: self.origin.peer,
@@ -213,7 +200,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         }));
         // Once it has ended, its last acknowledgements are on their way to the shard.
         let _ = tokio::time::timeout(TAKEOVER_WAIT, previous.ended.wait()).await;
-        true
+        Ok(true)
     }
 
     /// Adds the connection to the registry. Dropping the attachment removes it and frees its slots.
@@ -265,6 +252,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let (ended, has_ended) = Ending::new();
         let registered = Registered {
             epoch,
+            arrived_ms: self.arrival_by(facts.since_ms),
             address: self.origin.peer,
             mailbox: Arc::clone(&mailbox),
             ended: has_ended,
@@ -345,6 +333,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         let socket = Socket::new(stream, decoder, std::mem::take(&mut self.input));
         let handle = attachment.handle.clone();
         let mut client = Client::new(handle, connect.access, self.origin.clone(), facts, session, out);
+        for subscription in &connected.subscriptions {
+            client.session.note_filter(&subscription.filter);
+        }
         client.tally.received.bytes = self.read.bytes;
         client.tally.received_packets = self.read.packets;
         let has_earlier = connect.will.is_some()
@@ -373,27 +364,21 @@ impl<S: Stream> PendingConnection<'_, S> {
         &mut self,
         connect: &CheckedConnect,
         ticket: &ConnectTicket,
-        contender: &Contender<'_>,
     ) -> Result<Connected, Refusal> {
-        let begun = Instant::now();
-        let mut takes_over = self.close_previous(connect).await;
+        let mut arrived_ms = self.arrival_by(self.node.clock.now_ms());
+        let mut takes_over = self.close_previous(connect, arrived_ms).await?;
         let handshake = &connect.handshake;
         // The new session counts towards the quota until the shard has answered.
         let mut reserved = None;
-        let mut owner = self.known_owner(connect);
+        let mut owner = self.known_owner(connect, arrived_ms);
         // Only the shard knows for certain who owns the session.
         for tried in 0..=KICKS_MAX {
             if let Some(owner) = &owner {
-                self.check_still_open()?;
                 Box::pin(self.close_remote(connect, owner)).await?;
                 takes_over = true;
             }
-            let has_waited = begun.elapsed() > OVERTAKEN_AFTER;
             let priority = if tried > 0 { Priority::Begun } else { Priority::New };
             let turn = self.await_turn(ticket, priority, handshake.version).await?;
-            if begun.elapsed() > OVERTAKEN_AFTER && contender.is_overtaken() {
-                return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
-            }
             if reserved.is_none() {
                 let is_persistent = handshake.session_expiry_interval > 0;
                 let name_bytes = connect.client.len() + connect.access.user().map_or(0, str::len);
@@ -404,20 +389,23 @@ impl<S: Stream> PendingConnection<'_, S> {
                 );
             }
             let kicked_epoch = owner.as_ref().map_or(0, |owner| owner.epoch);
-            let closed_epoch = (tried < KICKS_MAX).then_some(kicked_epoch);
             // The session of a closed connection may have ended with it, which frees its place in
             // the quota.
             let refused = match &reserved {
                 Some(Err(why)) if !takes_over => Some(*why),
                 _ => None,
             };
-            // The shard replaces a connection of this node without asking. A CONNECT that arrives
-            // after this check is proposed later, and wins.
-            if self.node.registry.contenders(&connect.client) > 1 {
-                self.check_still_open()?;
-            }
-            let acquisition = self.request(connect, turn, closed_epoch, refused);
-            match acquisition.await? {
+            let is_abandoned = self.has_ended();
+            let command = || proto::Connect {
+                closed_epoch: (tried < KICKS_MAX).then_some(kicked_epoch),
+                existing_only: refused.is_some(),
+                arrived_ms,
+                is_abandoned,
+                is_retry: tried > 0,
+                ..self.connect_command(connect)
+            };
+            let acquisition = self.request(connect, turn, command, refused).await?;
+            match acquisition {
                 Acquisition::Taken(connected) => {
                     let unkicked = connected
                         .previous
@@ -427,23 +415,17 @@ impl<S: Stream> PendingConnection<'_, S> {
                     }
                     return Ok(connected);
                 }
-                Acquisition::OwnedBy(_) if has_waited || self.was_overtaken_on_its_way(connect, begun) => {
+                // The owner may be leaving.
+                _ if tried == 0 && is_abandoned => Box::pin(sleep(LEAVING_WAIT)).await,
+                Acquisition::OwnedBy(later) => owner = Some(later),
+                // This node's time may differ from the shard's, which must keep no client out.
+                Acquisition::Overtaken { now_ms } if tried == 0 => arrived_ms = self.arrival_by(now_ms),
+                Acquisition::Overtaken { .. } => {
                     return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
                 }
-                // The owner may be leaving. A node that has no replica learns of it only now.
-                Acquisition::OwnedBy(_) if tried == 0 && self.has_ended() => {
-                    Box::pin(sleep(LEAVING_WAIT)).await
-                }
-                Acquisition::OwnedBy(later) => owner = Some(later),
             }
         }
         Err(unopened(handshake.version))
-    }
-
-    /// Whether the owner that a slow shard has named came while the CONNECT was on its way. Only a
-    /// replica on this node can tell. A client that still waits takes over at its next attempt.
-    fn was_overtaken_on_its_way(&self, connect: &CheckedConnect, begun: Instant) -> bool {
-        begun.elapsed() > OVERTAKEN_AFTER && self.known_owner(connect).is_some()
     }
 
     /// Closes the client's connection on another node.
@@ -451,6 +433,7 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// The takeover is logged here, because the shard's answer cannot tell. A node may close the
     /// connection and commit its end, and then fail to answer.
     async fn close_remote(&mut self, connect: &CheckedConnect, owner: &proto::Owner) -> Result<(), Refusal> {
+        self.check_still_open()?;
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
         let kick = node
@@ -509,36 +492,33 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
     }
 
-    /// Asks the shard for the session. `closed_epoch` names the latest connection that was asked to
-    /// close; with `None`, the session is taken from any owner. If `refused` names a quota that is
-    /// used up, only an existing session may be taken.
+    /// Asks the shard for the session. `refused` names the quota that is used up, if the command may
+    /// take only an existing session.
     async fn request(
         &self,
         connect: &CheckedConnect,
         turn: ConnectTurn<'_>,
-        closed_epoch: Option<u64>,
+        command: impl Fn() -> proto::Connect,
         refused: Option<Rejected>,
     ) -> Result<Acquisition, Refusal> {
         let client = &connect.client;
-        let command = self.connect_command(connect, closed_epoch, refused.is_some());
         let cluster = &self.node.cluster;
         let has_grace = !self.node.config.mqtt.will_grace_topics.is_empty();
         let mut answer = if has_grace && renewed_token::has_token(&connect.access) {
             // No refusal would tell that a waiting will is this client's own.
             Box::pin(renewed_token::connect_as_renewal(
                 cluster,
-                command,
+                command(),
                 &connect.access,
             ))
             .await
         } else {
-            cluster.sessions().connect(command).await
+            cluster.sessions().connect(command()).await
         };
         if matches!(&answer, Ok(first) if renewed_token::may_be_renewal(first, &connect.access)) {
-            let command = self.connect_command(connect, closed_epoch, refused.is_some());
             answer = Box::pin(renewed_token::connect_as_renewal(
                 cluster,
-                command,
+                command(),
                 &connect.access,
             ))
             .await;
@@ -551,6 +531,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         match answer.map(|answer| answer.response) {
             Ok(Some(Response::Connected(connected))) => Ok(Acquisition::Taken(connected)),
             Ok(Some(Response::Owned(owner))) => Ok(Acquisition::OwnedBy(owner)),
+            Ok(Some(Response::Overtaken(proto::Overtaken { now_ms }))) => {
+                Ok(Acquisition::Overtaken { now_ms })
+            }
             Ok(Some(Response::Rejected(rejected))) if rejected.reason() == Reason::OtherUser => {
                 Err(of_other_user(version))
             }
@@ -573,12 +556,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
     }
 
-    fn connect_command(
-        &self,
-        connect: &CheckedConnect,
-        closed_epoch: Option<u64>,
-        existing_only: bool,
-    ) -> proto::Connect {
+    fn connect_command(&self, connect: &CheckedConnect) -> proto::Connect {
         let CheckedConnect {
             handshake,
             client,
@@ -600,8 +578,6 @@ impl<S: Stream> PendingConnection<'_, S> {
             queue_messages_max: queues.queue_messages_max as u64,
             queue_bytes_max: queues.queue_bytes_max as u64,
             drop_oldest: queues.drop_oldest,
-            closed_epoch,
-            existing_only,
             window: handshake.window.into(),
             is_bound_to_user: self.binds_users(),
             presence: self.presence(connect),

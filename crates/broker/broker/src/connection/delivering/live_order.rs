@@ -145,6 +145,16 @@ impl Delivering {
             .map_or(0, |order| order.postponed.len())
     }
 
+    /// Whether a message of a topic, or of any topic, is postponed.
+    pub(super) fn has_postponed(&self, topic: Option<&str>) -> bool {
+        let mut postponed = self
+            .work
+            .live_order
+            .iter()
+            .flat_map(|order| order.postponed.values());
+        postponed.any(|one| topic.is_none_or(|topic| topic == one.delivery.publication.topic().as_str()))
+    }
+
     /// Whether a message that the client gets with QoS 0 has to wait.
     #[inline]
     pub(super) fn would_overtake(&self, client: &Client, precedence: Precedence) -> bool {

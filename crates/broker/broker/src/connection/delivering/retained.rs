@@ -91,17 +91,23 @@ impl Delivering {
             && self.paced_until(client).is_none()
     }
 
-    /// Lets the waiting retained messages go before the mailbox, unless that may have older values
-    /// of them.
+    /// Lets the waiting retained messages go before the mailbox, unless older values of them may
+    /// be waiting.
     fn let_retained_lead(&mut self, client: &Client) {
         let is_early = self
             .work
             .cursors
             .as_ref()
             .is_none_or(|cursors| cursors.pages_begun <= LEADING_PAGES);
-        if is_early && !self.work.retained.is_empty() && !client.handle.mailbox.has_retained() {
+        if is_early && !self.work.retained.is_empty() && !self.has_waiting_value(client, None) {
             self.work.leading = self.work.retained.len() as u32;
         }
+    }
+
+    /// Whether a live message of a topic, or of any topic, waits that may be older than a copy.
+    fn has_waiting_value(&self, client: &Client, topic: Option<&str>) -> bool {
+        // Postponed messages may wait for the client's own ones, which wait for the copies.
+        client.handle.mailbox.has_retained(topic) || self.work.own.is_none() && self.has_postponed(topic)
     }
 
     fn pop_retained(&mut self) -> Option<Delivery> {
@@ -149,7 +155,9 @@ impl Delivering {
                 self.pop_retained();
                 continue;
             }
-            if next.qos > QoS::AtMostOnce && client.session.send_quota() == 0 {
+            if next.qos > QoS::AtMostOnce && client.session.send_quota() == 0
+                || !has_led && self.has_waiting_value(client, Some(copy.topic().as_str()))
+            {
                 return;
             }
             if let Some(delivery) = self.pop_retained() {

@@ -11,6 +11,7 @@ use mqtt_session::{Delivery, Subscription};
 use smallvec::SmallVec;
 
 use crate::connection::handle::SessionHandle;
+use crate::observe::metrics::Overtaking;
 use crate::routing::message::{from_stored, to_stored};
 use crate::routing::proposal::is_rejected;
 
@@ -106,6 +107,10 @@ pub(crate) async fn read(
 ) -> Result<(), ProposeError> {
     let mut reads: Vec<_> = parts.iter().map(|part| part.cursor.read.clone()).collect();
     let page = handle.shards().next_retained(barrier, &mut reads, room).await?;
+    // A value is stored before it is routed, so its copy could overtake the values before it.
+    if !Box::pin(handle.shards().await_routed(&page)).await {
+        handle.node.metrics.overtaking(Overtaking::RetainedUnrouted);
+    }
     room.messages -= page.len();
     for (part, read) in parts.iter_mut().zip(reads) {
         part.cursor.read = read;

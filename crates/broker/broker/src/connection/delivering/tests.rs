@@ -85,6 +85,30 @@ async fn a_copy_of_a_retained_message_does_not_come_behind_the_value_that_replac
 }
 
 #[tokio::test]
+async fn a_copy_waits_for_the_values_of_its_topic_in_the_mailbox() {
+    let (_files, node) = node().await;
+    let (mut connection, _client) = connect(&node, "c", ProtocolVersion::V5, true).await;
+    let copies = [copy("quiet", "1"), copy("busy", "3")];
+    connection.delivering.work.retained.extend(copies);
+    let live = [value("busy", "2", true), value("busy", "3", true)];
+    let batch = Arc::new(Batch::new(live.into_iter().collect(), None));
+    connection
+        .client
+        .handle
+        .mailbox
+        .put_back([event(batch)].into_iter());
+
+    connection.delivering.send_waiting(&mut connection.client);
+    connection
+        .delivering
+        .catch_up_with_mailbox(&mut connection.client);
+    connection.delivering.send_waiting(&mut connection.client);
+
+    let expected = [("quiet", "1"), ("busy", "2"), ("busy", "3"), ("busy", "3")];
+    assert_eq!(sent(&mut connection), texts(expected));
+}
+
+#[tokio::test]
 async fn who_asks_again_for_a_retained_message_gets_it_again() {
     let (_files, node) = node().await;
     let (mut connection, _client) = connect(&node, "c", ProtocolVersion::V5, true).await;

@@ -140,19 +140,23 @@ impl Publishing {
         let exactly_once = client.session.is_qos_2(*first);
         client.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
         let mut open = Untaken::new();
+        let mut outcome = Ok(());
         for packet_id in packet_ids {
             let Some((reply, fate)) = self.record(*packet_id, reply, untaken.as_mut()) else {
                 continue;
             };
             match fate.result() {
                 None if reply == Ok(Decision::Taken) => open.push_back((*packet_id, fate)),
-                uptake => self.answered(client, *packet_id, reply, uptake.unwrap_or(Uptake::Taken))?,
+                uptake => {
+                    let uptake = uptake.unwrap_or(Uptake::Taken);
+                    outcome = outcome.and(self.answered(client, *packet_id, reply, uptake));
+                }
             }
         }
         if !open.is_empty() {
             self.settle_later(&client.handle, open, began);
         }
-        Ok(())
+        outcome
     }
 
     /// Records one destination's answer to a publish. Returns the sum after the last one.
@@ -365,7 +369,29 @@ pub(super) fn refuse_text(client: &mut Client, publish: &PendingPublish) -> Resu
 #[cold]
 pub(in crate::connection) fn refuse_alias(client: &mut Client, packet_id: PacketId) {
     client.record_message(Failure::UnknownAlias, "");
+    client.node.metrics.lost(Loss::UnknownAlias, client.id(), 1);
     acknowledge(client, Some(packet_id), Decision::InvalidTopic);
+}
+
+/// Refuses a message whose topic or properties exceed a limit. The connection ends if there is no
+/// acknowledgement that can carry the reason code.
+#[cold]
+pub(in crate::connection) fn refuse_beyond_limit(
+    client: &mut Client,
+    packet_id: Option<PacketId>,
+    error: ProtocolError,
+) -> Result<(), End> {
+    let (Some(packet_id), true) = (packet_id, client.is_v5()) else {
+        return Err(End::Protocol(error));
+    };
+    if let Some(limit) = error.limit {
+        client.node.metrics.exceeded(limit);
+    }
+    client.record_message(Failure::BeyondLimit(error), "");
+    client
+        .session
+        .publish_done(packet_id, error.reason_code, &mut client.out);
+    Ok(())
 }
 
 /// Answers a message that is not stored, and records that.

@@ -41,7 +41,7 @@ use crate::routing::sender_properties::Sender;
 use super::throttle::Throttle;
 use super::{Answer, Client, End, Operation};
 use answers::{PartialAck, refuse_text, refuse_to_store};
-pub(super) use answers::{fail, refuse_alias};
+pub(super) use answers::{fail, refuse_alias, refuse_beyond_limit};
 pub(super) use authorization::AskedPublish;
 use order::Order;
 use patience::Patience;
@@ -283,7 +283,10 @@ impl Publishing {
         if let Some(tenant) = &client.access.tenant {
             let bounds = client.node.topic_bounds();
             let entered = tenant.enter(publish.message.publication, bounds, &mut self.work.entered);
-            publish.message.publication = entered.map_err(End::Protocol)?;
+            publish.message.publication = match entered {
+                Ok(publication) => publication,
+                Err(error) => return refuse_beyond_limit(client, publish.packet_id, error),
+            };
         }
         let publication = &publish.message.publication;
         let bytes = publication.payload_len() as u64;

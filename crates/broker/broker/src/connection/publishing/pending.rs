@@ -220,9 +220,7 @@ impl Publishing {
                 let results = ready!(batch.poll(cx))?;
                 let messages = std::mem::take(&mut batch.messages);
                 self.work.wait = None;
-                for (message, result) in messages.into_iter().zip(results) {
-                    self.published(client, message, result)?;
-                }
+                self.all_published(client, messages.into_iter().zip(results))?;
             }
             Some(Wait::Lookup(lookup)) => {
                 let routes = ready!(lookup.routes.poll_unpin(cx));
@@ -416,13 +414,21 @@ impl Publishing {
         }
     }
 
-    /// Acknowledges or refuses a message whose result is known.
-    pub(super) fn published(
+    /// Takes the results of a batch. Those behind a failure count too: see `abandon_publishes`.
+    pub(super) fn all_published(
         &mut self,
         client: &mut Client,
-        message: Summary,
-        result: RoutingResult,
+        results: impl IntoIterator<Item = (Summary, RoutingResult)>,
     ) -> Result<(), End> {
+        let mut outcome = Ok(());
+        for (message, result) in results {
+            outcome = outcome.and(self.published(client, message, result));
+        }
+        outcome
+    }
+
+    /// Acknowledges or refuses a message whose result is known.
+    fn published(&mut self, client: &mut Client, message: Summary, result: RoutingResult) -> Result<(), End> {
         self.patience
             .note_answer(client.steady, client.session.unacknowledged());
         if result.is_failed() && message.packet_id.is_none() {

@@ -146,9 +146,7 @@ impl Publishing {
         let mut any = false;
         while let Some(pipeline) = &mut self.work.pipeline {
             if let Some(finished) = pipeline.poll_oldest(cx)? {
-                for (message, result) in finished {
-                    self.published(client, message, result)?;
-                }
+                self.all_published(client, finished)?;
             } else if let Some(next) = &mut pipeline.next
                 && let Poll::Ready(lock) = next.lock.poll_unpin(cx)
             {
@@ -162,6 +160,26 @@ impl Publishing {
             .pipeline
             .take_if(|pipeline| pipeline.next.is_none() && pipeline.batches.is_empty());
         Ok(any)
+    }
+
+    /// Takes the results of finished batches after a fault, and begins no further one. Returns
+    /// `Ready` when no destination's answer is outstanding.
+    pub(crate) fn poll_last_results(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Poll<()> {
+        while let Some(pipeline) = &mut self.work.pipeline
+            && !pipeline.batches.is_empty()
+        {
+            match pipeline.poll_oldest(cx) {
+                // A further failure changes nothing: the connection is ending.
+                Ok(Some(finished)) => drop(self.all_published(client, finished)),
+                Ok(None) => return Poll::Pending,
+                Err(_) => {}
+            }
+        }
+        if self.work.batches_under_way > 0 {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     }
 
     /// Publishes the next batch, if its lock is granted.

@@ -14,6 +14,9 @@ impl<S: Stream> Connection<S> {
         if self.client.node.config.auth.deny_action != DenyAction::Disconnect {
             while self.add_next_subscribe(&mut request) {}
         }
+        for subscription in request.entries.iter().flatten() {
+            self.client.session.note_filter(&subscription.name);
+        }
         self.subscribe_handler().subscribe(request);
     }
 

@@ -408,7 +408,6 @@ impl Operator {
         let retain = message.retain;
         let mut limits = DecodeLimits {
             packet_size_max: live.limits.packet_size_max.as_u32(),
-            topic_levels_max: live.limits.topic_levels_max,
             user_properties_max: live.limits.user_properties_max,
         };
         if source == Source::Restore {

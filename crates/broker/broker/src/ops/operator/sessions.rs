@@ -279,7 +279,6 @@ impl Operator {
                 .packet_size_max
                 .as_u32()
                 .saturating_add(ADDED_BYTES_MAX),
-            topic_levels_max: u16::MAX,
             user_properties_max: u16::MAX,
         };
         let received = mqtt_session::as_received(message, limits);

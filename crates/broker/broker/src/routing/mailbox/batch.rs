@@ -30,6 +30,13 @@ pub(crate) struct LiveMessage {
     pub(crate) has_default_expiry: bool,
 }
 
+impl LiveMessage {
+    /// Whether it is meant only for the subscribers that are connected now.
+    pub(crate) fn has_zero_expiry(&self) -> bool {
+        self.publication.message_expiry_interval() == Some(0)
+    }
+}
+
 // A message is moved several times. Above this size, each move becomes a call of `memcpy`.
 const _: () = assert!(size_of::<LiveMessage>() <= 128);
 
