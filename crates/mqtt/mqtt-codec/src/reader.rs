@@ -188,7 +188,6 @@ pub(crate) fn variable(bytes: &[u8]) -> Result<Variable, DecodeError> {
     }
 }
 
-#[cold]
 #[inline(always)]
 fn shared_string(frame: &Bytes, bytes: &[u8]) -> Result<ByteString, DecodeError> {
     // `slice_ref` of an empty slice does not keep the frame alive.
