@@ -227,8 +227,9 @@ async fn a_publisher_with_mqtt_3_waits_for_room_and_still_gets_its_commands() ->
     let options = ConnectOptions::v311("old-meter").persistent();
     let mut meter = Client::connect(plant.cluster.mqtt_addr(2), options).await?;
     let mut unanswered = Vec::new();
+    // Together they exceed a connection's share of the memory.
     for _ in 0..10 {
-        unanswered.extend(meter.send_publish(reading(plant.next, 8)).await?);
+        unanswered.extend(meter.send_publish(reading(plant.next, 100 << 10)).await?);
         plant.next += 1;
         meter.ping().await?;
     }

@@ -90,6 +90,11 @@ impl QueueMemory {
         self.used() >= self.pool().limit() / 2 || self.account.pool(Use::Bodies).is_exhausted()
     }
 
+    /// Whether messages that cannot be shed may take more than a session's share.
+    pub(crate) fn is_ample(&self) -> bool {
+        self.used() < self.pool().limit() / 4
+    }
+
     /// Whether other sessions need the memory that sockets hold.
     pub(crate) fn is_wanted(&self) -> bool {
         self.is_blocked.load(Relaxed) || self.account.pool(Use::Bodies).waiting() > 0

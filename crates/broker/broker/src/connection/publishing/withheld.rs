@@ -33,6 +33,8 @@ pub(super) struct Withheld {
     /// The messages that wait for room, in order.
     waiting: VecDeque<PendingPublish>,
     waiting_bytes: usize,
+    /// Whether they exceed the connection's share, and the node has no memory to spare.
+    is_too_large: bool,
     /// The number of those that were given back since the last attempt. They come first.
     returned: usize,
     /// The start and the end of the wait, on the steady clock.
@@ -62,12 +64,18 @@ impl Withheld {
         publish.message.is_charged = false;
         self.waiting_bytes += publication.size();
         self.waiting.insert(place, publish);
+        self.check_size(client);
     }
 
-    fn pop(&mut self) -> Option<PendingPublish> {
+    fn check_size(&mut self, client: &Client) {
+        self.is_too_large = self.waiting_bytes as u64 > SHARE_BYTES && !client.node.quotas.memory.is_ample();
+    }
+
+    fn pop(&mut self, client: &Client) -> Option<PendingPublish> {
         let publish = self.waiting.pop_front()?;
         self.waiting_bytes -= publish.message.publication.size();
         self.returned = 0;
+        self.check_size(client);
         Some(publish)
     }
 
@@ -86,10 +94,11 @@ impl Publishing {
         withheld.is_some_and(|withheld| withheld.stage != Stage::Open || !withheld.waiting.is_empty())
     }
 
-    /// Whether further messages have to wait in the socket.
+    /// Whether further messages have to wait in the socket. That is the last resort: it also holds
+    /// back the client's pings, and the acknowledgements that may make the room.
     pub(super) fn withholds_too_much(&self) -> bool {
         let withheld = self.work.withheld.as_deref();
-        !self.work.is_ending && withheld.is_some_and(|withheld| withheld.waiting_bytes as u64 > SHARE_BYTES)
+        !self.work.is_ending && withheld.is_some_and(|withheld| withheld.is_too_large)
     }
 
     /// Lets a new message wait behind the withheld ones. The client of a connection that ends has
@@ -220,6 +229,6 @@ impl Publishing {
             }
             Stage::Probing | Stage::Paused(_) => return Ok(None),
         }
-        Ok(withheld.pop())
+        Ok(withheld.pop(client))
     }
 }
