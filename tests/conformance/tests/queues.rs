@@ -60,6 +60,19 @@ async fn receive_with_gap(client: &mut Client) -> Result<(u64, u64)> {
 }
 
 #[tokio::test]
+async fn a_publisher_cannot_announce_a_gap() -> Result<()> {
+    let broker = with_config("")?;
+    let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("forwarder")).await?;
+    client.subscribe("t", 1).await?;
+    let forwarded = Message::new("t", "1").qos(1);
+    client
+        .publish(forwarded.user_property("missed-messages", "777"))
+        .await?;
+    ensure!(receive_with_gap(&mut client).await? == (1, 0));
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_first_message_behind_a_gap_says_how_many_are_missing() -> Result<()> {
     for when_full in ["drop-oldest", "drop-new"] {
         let broker = with_config(&format!("[queues]\nmessages_max = 3\nwhen_full = '{when_full}'"))?;

@@ -218,6 +218,14 @@ impl Publication {
         self.properties.len() > 5 * usize::from(max) && user_properties.nth(max.into()).is_some()
     }
 
+    /// Whether it has a user property of this name.
+    #[inline]
+    pub fn has_user_property(&self, name: &str) -> bool {
+        self.properties.len() > name.len()
+            && self
+                .has_property(|property| matches!(property, Property::UserProperty(own, _) if *own == name))
+    }
+
     fn has_response_topic(&self) -> bool {
         self.has_property(|property| matches!(property, Property::ResponseTopic(_)))
     }

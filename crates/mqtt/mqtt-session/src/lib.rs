@@ -18,5 +18,5 @@ pub use error::ProtocolError;
 pub use handshake::{Handshake, ServerLimits};
 pub use outbound::{Delivery, DeliveryEnd, DeliveryOutcome, DeliveryRef};
 pub use publish_check::as_received;
-pub use session::{Action, DisallowedText, ResumedSession, Session};
+pub use session::{Action, DisallowedText, MISSED_PROPERTY, ResumedSession, Session};
 pub use subscribe::{StreamChoice, SubscribeRequest, Subscription};

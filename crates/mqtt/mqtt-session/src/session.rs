@@ -27,6 +27,7 @@ use crate::send_window::SendWindow;
 use crate::subscribe::{self, SubscribeRequest};
 pub use disallowed_text::DisallowedText;
 use gap::Gap;
+pub use gap::MISSED_PROPERTY;
 
 /// A task for the broker.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use cluster::TenantKey;
 use cluster::proto::Timer;
 use config::ControlCharacters;
 use mqtt_codec::Publication;
+use mqtt_session::MISSED_PROPERTY;
 
 use super::Node;
 use crate::limits::owner::Owner;
@@ -79,6 +80,10 @@ impl Node {
     #[inline]
     pub(crate) fn complete(&self, message: &mut LiveMessage, sender: Sender<'_>, owner: Option<&Owner>) {
         self.sender_properties.stamp(&mut message.publication, sender);
+        // A service that passes messages on would otherwise announce its own gaps to others.
+        if message.publication.has_user_property(MISSED_PROPERTY) {
+            replace(&mut message.publication, &[(MISSED_PROPERTY, None)]);
+        }
         if self.dispatcher.tracked.covers(message) {
             replace(
                 &mut message.publication,

@@ -6,8 +6,8 @@ use mqtt_codec::{PacketId, ProtocolVersion, Publication, WriteQueue};
 use super::Session;
 use crate::outbound::DeliveryRef;
 
-/// The user property with the number of missed messages. It follows those of the publisher.
-const MISSED_PROPERTY: &str = "missed-messages";
+/// The user property with the number of missed messages.
+pub const MISSED_PROPERTY: &str = "missed-messages";
 
 /// Missed messages that are not announced yet.
 #[derive(Default, Debug)]
