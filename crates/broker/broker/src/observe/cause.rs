@@ -204,8 +204,8 @@ impl Cause {
             ReasonCode::ServerBusy => (Kind::Unavailable, FREE_MEMORY),
             ReasonCode::QuotaExceeded => (
                 Kind::Limit,
-                "free disk space or raise the limits for retained messages; MQTT 3 clients are \
-                 disconnected if their message cannot be stored",
+                "make room, or raise the limit; `flotilla ctl overview` shows what is full. MQTT 3 \
+                 clients are disconnected if their message cannot be stored",
             ),
             ReasonCode::RetainNotSupported
             | ReasonCode::QoSNotSupported

@@ -94,10 +94,7 @@ impl Loss {
                 "their publisher was banned or suspended when they fell due",
                 "set the timers again after the ban if they are still needed",
             ),
-            Self::NoRoom => (
-                "room was tight, and the absent receiver had used up its share",
-                FREE_QUEUES,
-            ),
+            Self::NoRoom => ("the receiver had used up its share of the room", FREE_QUEUES),
             Self::ControlCharacters => (
                 "their topics or properties had control characters",
                 "correct their publisher, and delete its retained messages; see mqtt.control_characters",

@@ -325,8 +325,8 @@ pub(super) const RULES: &[Rule] = &[
         metric: "flotilla_queues_near_limit",
         subject: Subject::Cluster,
         title: "Queues are nearly full",
-        text: "Sessions above 80 % of their limit: {value}. A full queue misses messages. `flotilla ctl \
-               clients behind` names them.",
+        text: "Sessions above 80 % of their limit: {value}. At a full queue, publishers are refused or \
+               the session misses messages. `flotilla ctl clients behind` names the sessions.",
         page: "clients",
         ..POSITIVE
     },
