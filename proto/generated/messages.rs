@@ -820,6 +820,10 @@ pub struct AppendRecord {
     pub block_span_max_ms: u64,
     #[prost(message, optional, boxed, tag = "10")]
     pub source_gaps: ::core::option::Option<::prost::alloc::boxed::Box<OutboxGaps>>,
+    /// The records whose publishers still wait for an answer. If the backlog has no room for them, the
+    /// proposer decides whether they count as dropped. Since protocol 10.
+    #[prost(uint32, tag = "11")]
+    pub unacknowledged: u32,
 }
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2628,6 +2632,9 @@ pub struct Appended {
     /// With `Append.is_returnable`: no session has taken the message, and none of them is connected.
     #[prost(bool, tag = "4")]
     pub are_absent: bool,
+    /// The id of the backlog that has refused the messages.
+    #[prost(uint64, tag = "5")]
+    pub refused_by: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Rejected {

@@ -23,6 +23,7 @@ const READING_BYTES: usize = 512 << 10;
 const DEFAULT_READINGS: u64 = 128;
 const WITHIN: Duration = Duration::from_secs(60);
 const LEFT: &str = "flotilla_room_left_bytes{resource=\"disk\"}";
+const MISSED: &str = "flotilla_messages_dropped_total{reason=\"no_room\"}";
 const TOPIC: &str = "meters/7";
 const GROUP: &str = "$share/archive/meters/#";
 
@@ -269,6 +270,23 @@ async fn a_full_backlog_refuses_jobs_and_keeps_those_that_it_has() -> Result<()>
         WITHIN,
     );
     is_refused.await?;
+    let missed = |plant: &Plant| plant.cluster.metric(0, MISSED);
+    ensure!(missed(&plant)? == 0.0, "a refused job counts as missed");
+    for node in plant.cluster.all() {
+        ensure!(
+            plant
+                .cluster
+                .metric(node, &MISSED.replace("no_room", "queue_full"))?
+                == 0.0
+        );
+    }
+    let mut monitor = client(&plant.cluster, 0, "monitor").await?;
+    subscribe(&mut monitor, TOPIC, 1).await?;
+    ensure!(monitor.publish(reading(plant.next, 8)).await? == ReasonCode::Success);
+    ensure!(
+        missed(&plant)? == 1.0,
+        "a job that only the monitor took is not counted"
+    );
     let mut worker = client(&plant.cluster, 2, "worker").await?;
     subscribe(&mut worker, GROUP, 1).await?;
     ensure!(plant.read(worker).await? == 0);

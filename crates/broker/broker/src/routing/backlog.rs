@@ -91,6 +91,11 @@ impl Appending {
         user.clone_into(&mut self.record.user);
     }
 
+    /// Records that the publisher learns of a refusal, unless another receiver takes the message.
+    pub(crate) fn set_unacknowledged(&mut self) {
+        self.append.unacknowledged = 1;
+    }
+
     /// Tries to add the message to an earlier command. Returns false if it needs its own.
     pub(crate) fn join(&mut self, dispatcher: &Dispatcher, earlier: &mut ShardCommand) -> bool {
         let Some(Command::Partition(earlier)) = &mut earlier.command else {
@@ -110,6 +115,7 @@ impl Appending {
             .shards()
             .stamp_at(&mut self.record, append.stored_at_ms);
         append.more += 1;
+        append.unacknowledged += self.append.unacknowledged;
         cluster::add_record(body, &self.record);
         true
     }

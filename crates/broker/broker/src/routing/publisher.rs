@@ -445,6 +445,9 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         if let Some(login) = login {
             appending.set_user(&login.user);
         }
+        if !is_qos_0 && pending.keeper != Keeper::Nobody {
+            appending.set_unacknowledged();
+        }
         let handover = match group {
             Some(group) if !is_qos_0 => Some(self.handover(pending, group, None)),
             _ => None,

@@ -17,6 +17,7 @@ use mqtt_topic::TopicName;
 use tokio::sync::oneshot;
 
 use crate::limits::decision::{Decision, Fault, Reply, worse};
+use crate::observe::drops::Loss;
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::forward::reply_to;
 use crate::routing::router::Route;
@@ -91,6 +92,8 @@ pub(crate) struct Fate {
     uptake: Uptake,
     /// The commands that shards have returned.
     returned: Vec<(ShardId, Append)>,
+    /// The ids of the backlogs that have refused it, and have left the counting to this node.
+    refused_by: Vec<u64>,
     /// Set if the message went to other nodes, too. That does not prove a receiver there: a route
     /// may be that of a watch, or a pattern.
     pub(crate) forwarded: Option<Forwarded>,
@@ -116,13 +119,25 @@ impl Fate {
         let is_kept = keeper == Keeper::Receiver || keeper == Keeper::Retained && uptake.lacks_room();
         let mut fate = Self::of(if is_kept { Uptake::Taken } else { uptake });
         for response in responses {
-            if let Some(Response::Returned(returned)) = &response.response
-                && let Some(append) = &returned.append
-            {
-                fate.returned.push((shard, (**append).clone()));
+            match &response.response {
+                Some(Response::Returned(returned)) => {
+                    let append = returned.append.as_deref().cloned();
+                    fate.returned.extend(append.map(|append| (shard, append)));
+                }
+                Some(Response::Appended(appended))
+                    if appended.refused_by != 0 && keeper != Keeper::Nobody =>
+                {
+                    fate.refused_by.push(appended.refused_by);
+                }
+                _ => {}
             }
         }
-        (fate.uptake != Uptake::Taken || !fate.returned.is_empty()).then_some(fate)
+        (fate.uptake != Uptake::Taken || fate.may_be_missed()).then_some(fate)
+    }
+
+    /// Whether some receivers miss the message if it is acknowledged.
+    fn may_be_missed(&self) -> bool {
+        !self.returned.is_empty() || !self.refused_by.is_empty()
     }
 
     /// Adds the answer of a destination, in the order of its batch. `untaken` is `None` for a node.
@@ -137,6 +152,7 @@ impl Fate {
             Some((_, mut fate)) => {
                 self.uptake = self.uptake.max(fate.uptake);
                 self.returned.append(&mut fate.returned);
+                self.refused_by.append(&mut fate.refused_by);
             }
             None => self.uptake = Uptake::Taken,
         }
@@ -148,7 +164,7 @@ impl Fate {
         let is_open = if uptake.lacks_room() {
             self.forwarded.is_some()
         } else {
-            uptake >= Uptake::Unmatched && !self.returned.is_empty()
+            uptake >= Uptake::Unmatched && self.may_be_missed()
         };
         (!is_open).then_some(uptake)
     }
@@ -174,6 +190,9 @@ pub(crate) async fn settle<T>(
         let settled = std::mem::replace(fate, Fate::of(fate.present_uptake()));
         if fate.uptake.lacks_room() {
             continue;
+        }
+        for stream in settled.refused_by {
+            dispatcher.metrics.lost_by_stream(Loss::NoRoom, stream, 1);
         }
         fault!(dispatcher.cluster.faults(), hides_gaps => continue);
         for (shard, append) in settled.returned {

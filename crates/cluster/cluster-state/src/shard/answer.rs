@@ -29,9 +29,10 @@ pub(super) fn appended(sessions: u32, dropped: u32) -> ShardResponse {
 }
 
 /// The answer of a backlog that refuses this many messages.
-pub(super) fn without_room(count: u32) -> ShardResponse {
+pub(super) fn without_room(stream: u64, count: u32) -> ShardResponse {
     of(Response::Appended(Appended {
         without_room: count,
+        refused_by: stream,
         ..Appended::default()
     }))
 }

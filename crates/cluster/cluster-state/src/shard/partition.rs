@@ -211,6 +211,20 @@ impl Partition {
     }
 
     fn count_dropped(&mut self, reason: StreamDrop, count: u64, store: &mut Store<'_>) {
+        self.count_in_stream(reason, count, store);
+        if let Some(reason) = reason.of_delivery()
+            && count > 0
+        {
+            store.effects.push(Effect::Dropped {
+                reason,
+                receiver: DropReceiver::Stream(self.plan.stream),
+                count,
+            });
+        }
+    }
+
+    /// Counts messages only in the figures of the stream, which include refused ones.
+    fn count_in_stream(&mut self, reason: StreamDrop, count: u64, store: &mut Store<'_>) {
         if count == 0 {
             return;
         }
@@ -219,19 +233,11 @@ impl Partition {
             StreamDrop::History(limit) if self.plan.is_group || limit == SizeLimit::Unknown => 0,
             _ => count,
         };
-        let stream = self.plan.stream;
         store.effects.push(Effect::StreamDropped {
-            stream,
+            stream: self.plan.stream,
             reason,
             count,
         });
-        if let Some(reason) = reason.of_delivery() {
-            store.effects.push(Effect::Dropped {
-                reason,
-                receiver: DropReceiver::Stream(stream),
-                count,
-            });
-        }
     }
 }
 

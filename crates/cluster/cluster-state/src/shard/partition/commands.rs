@@ -238,10 +238,13 @@ impl Partition {
         let overdraws =
             keeps_backlogs && append.source_shard.is_some() && self.refusing_limit == SizeLimit::Disk;
         if context.now_ms < self.refuses_until_ms && !overdraws || !self.make_room(append, bytes, store) {
-            self.count_dropped(StreamDrop::Refused(self.refusing_limit), count.into(), store);
+            let reason = StreamDrop::Refused(self.refusing_limit);
             if keeps_backlogs && self.refusing_limit != SizeLimit::Stream {
-                return answer::without_room(count);
+                self.count_in_stream(reason, append.unacknowledged.into(), store);
+                self.count_dropped(reason, count.saturating_sub(append.unacknowledged).into(), store);
+                return answer::without_room(self.plan.stream, count);
             }
+            self.count_dropped(reason, count.into(), store);
             return appended(0, count);
         }
         if append.block_span_max_ms > 0 {
