@@ -132,7 +132,7 @@ fn connection_cost(input: &Input) -> Size {
     let name_bytes = format!("{}{}", input.number, input.client).len() + USER_BYTES;
     Size::new(
         Item::Session.cost(2 * name_bytes + SMALL_WILL_BYTES).disk_bytes,
-        0,
+        2 * name_bytes as u64,
     ) + SESSION_MEMORY
 }
 

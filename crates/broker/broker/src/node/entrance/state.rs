@@ -65,9 +65,12 @@ impl Node {
         let quota = &self.entrance.sessions;
         let sessions_max = self.cluster_limits().sessions_max;
         quota.count(&self.cluster, sessions_max, tenant).await;
-        // Every CONNECT is logged, and its names once more with a will. A large will has been charged.
+        // Every CONNECT is logged. Its names stay in memory, and a will has them once more. A large
+        // will has been charged.
         let logged = Item::Session.cost(2 * name_bytes + SMALL_WILL_BYTES).disk_bytes;
-        self.cluster.room().charge(Size::new(logged, 0));
+        self.cluster
+            .room()
+            .charge(Size::new(logged, 2 * name_bytes as u64));
         let short = if is_persistent { self.refuses_state() } else { None };
         quota.ask(&self.cluster, sessions_max, tenant, short)
     }
