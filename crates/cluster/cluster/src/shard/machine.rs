@@ -674,6 +674,16 @@ pub(super) fn published_topic(command: &ShardCommand) -> Option<&str> {
     }
 }
 
+/// Decodes an entry. Most have one or two commands, which are large, so it reserves room for no more.
+fn decode_entry(payload: Bytes) -> io::Result<ShardEntry> {
+    let mut entry = ShardEntry {
+        commands: Vec::with_capacity(2),
+        ..ShardEntry::default()
+    };
+    entry.merge(payload)?;
+    Ok(entry)
+}
+
 impl Machine for Shard {
     fn apply(&self, entry: Applied, payload: Option<Bytes>) -> io::Result<Responses> {
         let Some(payload) = payload else {
@@ -681,7 +691,7 @@ impl Machine for Shard {
             return Ok(Responses::default());
         };
         let bytes = payload.len();
-        Ok(self.apply_commands(entry, ShardEntry::decode(payload)?, bytes))
+        Ok(self.apply_commands(entry, decode_entry(payload)?, bytes))
     }
 
     fn apply_in_turn(
@@ -694,7 +704,7 @@ impl Machine for Shard {
                 return Ok((self.apply(entry, None)?, None));
             };
             let bytes = payload.len();
-            let decoded = ShardEntry::decode(payload)?;
+            let decoded = decode_entry(payload)?;
             let topics = decoded.commands.iter().map(published_topic);
             let deliveries: usize = self.deliveries(topics).iter().sum();
             let mut turn = None;

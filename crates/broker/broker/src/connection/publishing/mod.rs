@@ -238,6 +238,9 @@ impl Publishing {
                 .publisher
                 .take_if(|publisher| !publisher.follows_earlier());
             self.work.parts.shrink_to_fit();
+            if !self.is_withholding() {
+                self.work.withheld = None;
+            }
         }
     }
 

@@ -55,6 +55,10 @@ enum Stage {
 
 impl Withheld {
     pub(super) fn note_routed(&mut self, packet_id: PacketId, message: &LiveMessage) {
+        // Most devices never have two messages in flight, and keep this buffer.
+        if self.routed.capacity() == 0 {
+            self.routed.reserve_exact(1);
+        }
         self.routed.push_back((packet_id, message.clone()));
     }
 
@@ -182,7 +186,6 @@ impl Publishing {
         operation: &mut Operation,
     ) -> Result<bool, End> {
         if !self.is_withholding() {
-            self.work.withheld.take_if(|withheld| withheld.routed.is_empty());
             return Ok(false);
         }
         let mut any = false;
