@@ -245,6 +245,10 @@ fn will_after_grace(shard: &mut Shard, client: &str, lost_at_ms: u64) -> Publica
         lost_at_ms,
         ..disconnect(client, epoch)
     }));
+    will_in_outbox_after_grace(shard)
+}
+
+fn will_in_outbox_after_grace(shard: &mut Shard) -> Publication {
     shard.restart();
     shard.tick_after_s(GRACE_S.into());
     match shard.state.outbox().last().map(|item| item.body) {
@@ -274,6 +278,32 @@ fn a_device_may_have_returned_before_its_node_is_declared_down() {
         shard.tick_after_s(earlier_s);
         let will = will_after_grace(&mut shard, "old", 0);
         assert_eq!(store(&mut shard, will), is_replaced, "{earlier_s}");
+    }
+}
+
+#[test]
+fn a_restored_will_replaces_the_restored_value_but_not_that_of_a_device_that_is_back() {
+    for is_back in [false, true] {
+        let mut shard = Shard::new();
+        store(&mut shard, status("", "online"));
+        shard.apply(Command::RestoreSession(RestoreSession {
+            backup: 1,
+            client: "old".into(),
+            is_dormant: true,
+            will: Some(Box::new(Will {
+                publication: Some(status("old", "offline")),
+                ..Will::default()
+            })),
+            ..RestoreSession::default()
+        }));
+        let will_wait_s = Some(GRACE_S);
+        shard.apply(Command::WakeDormant(WakeDormant { will_wait_s }));
+        shard.tick_after_s(1);
+        if is_back {
+            store(&mut shard, status("new", "online"));
+        }
+        let will = will_in_outbox_after_grace(&mut shard);
+        assert_eq!(store(&mut shard, will), !is_back);
     }
 }
 

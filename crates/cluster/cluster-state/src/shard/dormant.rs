@@ -60,6 +60,8 @@ impl ShardState {
                 let due_ms = if_woken(at_ms, context.now_ms).max(after(context.now_ms, wait_s));
                 session.will_due_ms = Some(due_ms);
                 self.deadlines.set(session.will_due_ms, due, &client);
+                // It replaces the restored value, but not that of a device which is back.
+                self.date_will(context, id, context.now_ms);
             } else {
                 self.take_will(id);
             }
