@@ -42,7 +42,7 @@ impl InboundAliases {
             return Err(ProtocolError::beyond(
                 Limit::TopicAlias,
                 ReasonCode::TopicAliasInvalid,
-                "topic alias above the maximum",
+                "topic alias above the Topic Alias Maximum of the CONNACK",
             ));
         }
         let slot = usize::from(alias.get()) - 1;
