@@ -2551,6 +2551,9 @@ pub struct Done {
     /// Set by `Release`, with the meaning of `Connected.outbox_number`.
     #[prost(uint64, tag = "2")]
     pub outbox_number: u64,
+    /// Set by `QueueRetained`: the sequence number behind the copies. Since protocol 10.
+    #[prost(uint64, tag = "3")]
+    pub queue_end: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Connected {

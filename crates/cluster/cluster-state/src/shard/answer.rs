@@ -16,7 +16,7 @@ pub(super) fn done() -> ShardResponse {
 pub(super) fn existed(existed: Vec<bool>) -> ShardResponse {
     of(Response::Done(Done {
         existed,
-        outbox_number: 0,
+        ..Done::default()
     }))
 }
 

@@ -205,9 +205,10 @@ impl ShardState {
         let Some(command) = command else {
             return answer::malformed();
         };
-        let follows_outbox = match &command {
+        let answered_client = match &command {
             Command::Connect(connect) => Some(connect.client.clone()),
             Command::Release(release) => Some(release.client.clone()),
+            Command::QueueRetained(copies) => Some(copies.client.clone()),
             _ => None,
         };
         let mut response = match self.repeated(context, &command) {
@@ -230,7 +231,7 @@ impl ShardState {
                 response
             }
         };
-        if let Some(client) = follows_outbox {
+        if let Some(client) = answered_client {
             self.complete_response(&client, &mut response);
         }
         response
@@ -247,7 +248,10 @@ impl ShardState {
                 let mut subscriptions = connected.subscriptions.iter();
                 connected.is_announced = !subscriptions.any(|one| self.announcements.is_missing(&one.filter));
             }
-            Some(Response::Done(done)) => done.outbox_number = number,
+            Some(Response::Done(done)) => {
+                done.outbox_number = number;
+                done.queue_end = self.queue_end(client);
+            }
             _ => {}
         }
     }

@@ -78,7 +78,9 @@ impl Delivering {
                     self.copies_fetched(usize::MAX);
                     // A SUBSCRIBE under way, or a further page of retained messages, may still add
                     // copies.
-                    self.work.superseded.in_queue &= operation.is_running() || self.work.cursors.is_some();
+                    let may_follow = operation.is_running() || self.work.cursors.is_some();
+                    let superseded = &mut self.work.superseded;
+                    superseded.in_queue &= may_follow || superseded.lacks_copies(next_sequence);
                 }
                 Fetch::Ready {
                     messages,

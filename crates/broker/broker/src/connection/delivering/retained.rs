@@ -255,7 +255,10 @@ impl Delivering {
         for part in parts {
             let name = part.cursor.subscription.name.clone();
             self.work.retained.extend(part.deliveries);
-            self.work.pull |= !part.copies.is_empty();
+            if !part.copies.is_empty() {
+                self.work.pull = true;
+                self.work.superseded.note_queued(part.queue_end);
+            }
             if part.cursor.is_done() {
                 self.drop_cursor(&name);
                 continue;

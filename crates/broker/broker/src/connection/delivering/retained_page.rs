@@ -39,6 +39,8 @@ pub(crate) struct Part {
     pub(super) deliveries: Vec<Delivery>,
     /// The messages that go to the replicated queue.
     pub(super) copies: Vec<(QoS, Publication)>,
+    /// The sequence number behind the copies, once they are queued.
+    pub(super) queue_end: u64,
     /// Whether the queue had no room. The part is then empty and has to be read again.
     pub(super) is_refused: bool,
 }
@@ -64,6 +66,7 @@ impl Part {
             cursor,
             deliveries: Vec::new(),
             copies: Vec::new(),
+            queue_end: 0,
             is_refused: false,
         }
     }
@@ -200,6 +203,8 @@ pub(crate) async fn store(
     for (part, response) in parts.iter_mut().zip(&responses[usize::from(is_first)..]) {
         if is_rejected(response) {
             part.refuse();
+        } else if let Some(proto::shard_response::Response::Done(done)) = &response.response {
+            part.queue_end = done.queue_end;
         }
     }
     Ok(())

@@ -27,7 +27,12 @@ pub(super) struct SupersededTopics {
     subscribe_number: u64,
 }
 
-type SentValues = HashMap<Box<str>, SentValue>;
+#[derive(Default)]
+struct SentValues {
+    by_topic: HashMap<Box<str>, SentValue>,
+    /// The sequence number behind the last copy in the replicated queue.
+    copies_end: u64,
+}
 
 /// The last value of a topic that the client was sent.
 struct SentValue {
@@ -57,13 +62,24 @@ impl SupersededTopics {
         self.in_queue || self.is_reading
     }
 
+    /// Records that the replicated queue has copies up to a sequence number.
+    pub(super) fn note_queued(&mut self, end: u64) {
+        let topics = self.topics.get_or_insert_default();
+        topics.copies_end = topics.copies_end.max(end);
+    }
+
+    /// Whether a queue that ends here lacks copies. A replica may lag behind the leader's answer.
+    pub(super) fn lacks_copies(&self, end: u64) -> bool {
+        self.topics.as_ref().is_some_and(|topics| end < topics.copies_end)
+    }
+
     /// Remembers a value that was sent to the client.
     pub(super) fn note(&mut self, topic: &str, payload: &[u8], metrics: &Metrics) {
         let value = SentValue {
             digest: digest(payload),
             subscribe_number: self.subscribe_number,
         };
-        let topics = self.topics.get_or_insert_default();
+        let topics = &mut self.topics.get_or_insert_default().by_topic;
         if let Some(known) = topics.get_mut(topic) {
             *known = value;
         } else if topics.len() < TOPICS_MAX {
@@ -75,7 +91,7 @@ impl SupersededTopics {
 
     /// Whether the client has a newer value than this copy.
     pub(super) fn replaces(&self, topic: &str, copy: &[u8]) -> bool {
-        let sent = self.topics.as_ref().and_then(|topics| topics.get(topic));
+        let sent = self.topics.as_ref().and_then(|topics| topics.by_topic.get(topic));
         sent.is_some_and(|sent| sent.digest != digest(copy))
     }
 
@@ -85,7 +101,7 @@ impl SupersededTopics {
 
     /// Forgets a value that was sent before the SUBSCRIBE with this number: its copy is newer.
     pub(super) fn forget_older(&mut self, topic: &str, subscribe_number: u64) {
-        if let Some(topics) = &mut self.topics
+        if let Some(SentValues { by_topic: topics, .. }) = self.topics.as_deref_mut()
             && topics
                 .get(topic)
                 .is_some_and(|sent| sent.subscribe_number < subscribe_number)

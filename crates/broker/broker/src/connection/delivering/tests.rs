@@ -170,30 +170,33 @@ async fn a_copy_in_the_queue_of_a_persistent_session_does_not_come_behind_the_va
             ..proto::Append::default()
         })
     };
+    connection.delivering.work.superseded.in_queue = true;
+    connection.delivering.work.superseded.note_queued(3);
+
+    // The connection reads after each command, as from a replica that lags behind the leader.
     for command in [
         subscribe,
         append("t/1", "new", false),
         append("t/1", "old", true),
         append("t/2", "old", true),
     ] {
-        let command = cluster::command(command);
-        let stored = node
-            .cluster
-            .shards()
-            .request(connection.client.handle.shard, command);
+        let shard = connection.client.handle.shard;
+        let stored = node.cluster.shards().request(shard, cluster::command(command));
         stored.await.unwrap();
+        let Connection {
+            client,
+            delivering,
+            attachment,
+            operation,
+            ..
+        } = &mut *connection;
+        delivering.queue_grew();
+        while delivering
+            .pull(client, &mut attachment.subscriptions, operation)
+            .unwrap()
+        {}
+        delivering.send_waiting(client);
     }
-
-    connection.delivering.work.superseded.in_queue = true;
-    connection.delivering.queue_grew();
-    connection
-        .delivering
-        .pull(
-            &mut connection.client,
-            &mut connection.attachment.subscriptions,
-            &connection.operation,
-        )
-        .unwrap();
 
     let expected = [("t/1", "new"), ("t/2", "old")];
     assert_eq!(sent(&mut connection), texts(expected));

@@ -201,6 +201,7 @@ impl ShardState {
         answer::of(Response::Done(Done {
             existed: vec![true],
             outbox_number: number,
+            ..Done::default()
         }))
     }
 
