@@ -82,7 +82,7 @@ async fn a_late_will_does_not_replace_the_status_of_a_device_with_a_new_id() -> 
     let cluster = three_of(3, &config("3s"))?;
     let mut watcher = client(&cluster, 1, "watcher").await?;
     subscribe(&mut watcher, "status/#", 1).await?;
-    let status = |text: &str| Message::new("status/lamp", text.to_owned()).qos(1).retain();
+    let status = |text: &str| Message::new("status/lamp", text).qos(1).retain();
     let lamp = |id: &str| ConnectOptions::v311(id).will(status("offline"));
     drop(Client::connect(cluster.mqtt_addr(0), lamp("first")).await?);
     let shown = || cluster.admin_get(1, "/api/v1/clients/first").unwrap_or_default();
