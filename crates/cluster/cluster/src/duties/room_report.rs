@@ -16,6 +16,8 @@ use crate::room::{
 };
 use crate::shard::Shards;
 
+/// A checkpoint of the meta group takes this many times its size in memory while it is written.
+const META_CHECKPOINT_COPIES: u64 = 3;
 /// The time that the log gets to give back its surplus. Until then, that counts as free space.
 const COLLECTION_TIME: Duration = Duration::from_secs(5);
 
@@ -87,7 +89,7 @@ impl<'a> RoomReporter<'a> {
         let disk = self.disk_report(measured, &stored, is_full(before.disk));
         let mut memory_use = room.memory_use().filter(|memory| memory.budget < u64::MAX);
         if let Some(memory) = &mut memory_use {
-            memory.reserved += self.meta.group.machine.unwritten_bytes();
+            memory.reserved += META_CHECKPOINT_COPIES * self.meta.group.machine.unwritten_bytes();
         }
         let message_bytes = (stored.footprint.queues + stored.footprint.streams).memory_bytes;
         let stored_bytes = stored.total().memory_bytes;

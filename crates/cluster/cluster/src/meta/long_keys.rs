@@ -12,8 +12,16 @@ const KEY_BYTES_MAX: usize = 64;
 /// The first byte of a hashed key. Its value has the length of the key, the key, and its value.
 const HASHED: u8 = b'#';
 
-/// The changes of the store. Each removes the other form of its record, in case that it exists.
-pub(super) fn to_stored(changes: Changes, may_hash: bool) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+/// A key and its new value. `None` removes it.
+type StoreChange = (Vec<u8>, Option<Vec<u8>>);
+
+/// The changes of the store. Each removes the other form of its record. `has` tells whether the
+/// store has a key: removing a long one costs as much memory and disk space as writing it.
+pub(super) fn to_stored<E>(
+    changes: Changes,
+    may_hash: bool,
+    has: impl Fn(&[u8]) -> Result<bool, E>,
+) -> Result<Vec<StoreChange>, E> {
     let mut stored = Vec::with_capacity(changes.len());
     for (key, mut value) in changes {
         if key.len() > KEY_BYTES_MAX {
@@ -21,10 +29,13 @@ pub(super) fn to_stored(changes: Changes, may_hash: bool) -> Vec<(Vec<u8>, Optio
             let moved = value.take_if(|_| may_hash);
             let hashed = [&[HASHED], digest(&SHA256, &key).as_ref()].concat();
             stored.push((hashed, moved.map(|value| [&length[..], &key, &value].concat())));
+            if value.is_none() && !has(&key)? {
+                continue;
+            }
         }
         stored.push((key, value));
     }
-    stored
+    Ok(stored)
 }
 
 /// The key and the value of a stored record. A malformed one keeps its key, which the state refuses.
@@ -47,7 +58,7 @@ mod tests {
     #[test]
     fn a_long_key_has_one_record_in_either_form() {
         let key = vec![b'f'; 1000];
-        let mut store = BTreeMap::new();
+        let mut store = BTreeMap::<Vec<u8>, Vec<u8>>::new();
         for (value, may_hash) in [
             (Some(1), false),
             (Some(2), true),
@@ -56,8 +67,11 @@ mod tests {
             (None, true),
         ] {
             let value = value.map(|byte| vec![byte]);
-            for (key, value) in to_stored(Changes::from_iter([(key.clone(), value.clone())]), may_hash) {
-                store.remove(&key);
+            let changes = Changes::from_iter([(key.clone(), value.clone())]);
+            let has = |key: &[u8]| Ok::<_, ()>(store.contains_key(key));
+            for (key, value) in to_stored(changes, may_hash, has).unwrap() {
+                let has_removed = store.remove(&key).is_some();
+                assert!(has_removed || value.is_some() || key.len() <= KEY_BYTES_MAX);
                 store.extend(value.map(|value| (key, value)));
             }
             assert_eq!(store.contains_key(&key), !may_hash);

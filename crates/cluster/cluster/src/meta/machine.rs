@@ -385,7 +385,9 @@ impl Machine for Meta {
         let (changes, applied) = self.take_dirty();
         // Older versions cannot read hashed keys, and may get this checkpoint as a snapshot.
         let may_hash = self.read(MetaState::protocol) >= protocol::KEPT_MESSAGES;
-        let changes = long_keys::to_stored(changes, may_hash);
+        let changes = long_keys::to_stored(changes, may_hash, |key| {
+            store.get(key).map(|value| value.is_some())
+        })?;
         let place = (APPLIED.to_vec(), Some(applied.encode_to_vec()));
         store.apply(changes.into_iter().chain([place]))?;
         self.kv.checkpoint()?;
