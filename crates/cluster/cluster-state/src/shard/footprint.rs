@@ -33,8 +33,9 @@ const ROUTE: Size = Size::new(50, 250);
 const ROUTE_BYTE: Size = Size::new(3, 2);
 /// The disk space for removing such a byte: the log, a checkpoint's journal, and rewritten pages.
 const ROUTE_REMOVAL: Size = Size::new(4, 0);
-/// The cost of each new byte of a route, including the copies on the subscriber's node.
-const NEW_ROUTE_BYTE: Size = Size::new(4, 7);
+/// The cost of each new byte of a route, including the copies on the subscriber's node, and the
+/// disk space that is kept for its removal.
+const NEW_ROUTE_BYTE: Size = Size::new(4 + ROUTE_REMOVAL.disk_bytes, 7);
 
 /// A kind of new data that stays in the memory of every replica.
 #[derive(Clone, Copy, Debug)]

@@ -96,6 +96,9 @@ impl Node {
             // A node without peers stores no routes.
             self.overload.refuses_persistence().then_some(Limited::Overload)
         } else {
+            // A SUBSCRIBE waits only at twice the allowance. These must stop at the allowance
+            // itself, or they would exhaust the room that the small ones need.
+            cost = cost.times(2);
             self.lacks_for_state()
         };
         if let Some(lacking) = lacking {
