@@ -142,7 +142,7 @@ impl Shape {
         let topic = self
             .topic
             .address(scope, if is_whole { unescaped } else { escape })?;
-        if is_whole && topic.contains(is_unprintable) {
+        if is_whole && mqtt_codec::has_disallowed(&topic) {
             return Err(format!("the new topic has a control character: {topic:?}"));
         }
         let original = &message.publication.topic;
@@ -208,19 +208,12 @@ fn escape(field: &Field, value: &[u8], out: &mut Vec<u8>) {
     for letter in text.chars() {
         let mut buffer = [0; 4];
         let bytes = letter.encode_utf8(&mut buffer).as_bytes();
-        if is_unprintable(letter) || "/+#%".contains(letter) {
+        if mqtt_codec::is_disallowed(letter) || "/+#%".contains(letter) {
             percent_encoded(field, bytes, out);
         } else {
             out.extend_from_slice(bytes);
         }
     }
-}
-
-/// Whether a receiver may close its connection at this character, as libmosquitto does: controls
-/// and Unicode's non-characters. (MQTT 5.0, section 1.5.4)
-pub(crate) fn is_unprintable(letter: char) -> bool {
-    let code = u32::from(letter);
-    letter.is_control() || (0xFDD0..=0xFDEF).contains(&code) || code & 0xFFFE == 0xFFFE
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use rdkafka::message::{BorrowedMessage, Header, Headers, OwnedHeaders};
 
 use crate::consume::Record;
 use crate::message::{Message, wire_of};
-use crate::shape::is_unprintable;
 
 /// Headers with this prefix are Flotilla's. A device's property of such a name gets it once more.
 const OWN_PREFIX: &str = "mqtt-";
@@ -110,5 +109,5 @@ fn add_header(properties: &mut MessageProperties, header: &Header<'_, &[u8]>) ->
 /// The bytes as a string of MQTT, if they are one that every client takes.
 fn text_of(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
-    (text.len() <= u16::MAX.into() && !text.contains(is_unprintable)).then_some(text)
+    (text.len() <= u16::MAX.into() && !text.contains(mqtt_codec::is_disallowed)).then_some(text)
 }
