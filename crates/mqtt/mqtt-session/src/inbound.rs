@@ -8,7 +8,9 @@
 //! Messages that wait for PUBREL do not pause it, because the PUBREL may not have been read yet.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::BuildHasher;
 
+use hash_maps::fast::FixedState;
 use mqtt_codec::{Limit, PacketId, QoS, ReasonCode};
 
 use crate::ProtocolError;
@@ -165,11 +167,8 @@ impl Inbound {
 
     /// Records the topic of the message that `publish` has just found fresh.
     pub(crate) fn note_topic(&mut self, topic: &str) {
-        const FNV_PRIME: u32 = 0x0100_0193;
         if let Some(last) = self.pending.back_mut() {
-            last.topic_key = topic
-                .bytes()
-                .fold(0, |key, byte| (key ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
+            last.topic_key = FixedState::default().hash_one(topic) as u32;
         }
     }
 

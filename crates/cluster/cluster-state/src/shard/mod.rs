@@ -205,9 +205,12 @@ impl ShardState {
         let Some(command) = command else {
             return answer::malformed();
         };
-        let answered_client = match &command {
+        let follows_outbox = match &command {
             Command::Connect(connect) => Some(connect.client.clone()),
             Command::Release(release) => Some(release.client.clone()),
+            _ => None,
+        };
+        let gets_copies = match &command {
             Command::QueueRetained(copies) => Some(copies.client.clone()),
             _ => None,
         };
@@ -231,8 +234,11 @@ impl ShardState {
                 response
             }
         };
-        if let Some(client) = answered_client {
+        if let Some(client) = follows_outbox {
             self.complete_response(&client, &mut response);
+        }
+        if let (Some(client), Some(Response::Done(done))) = (gets_copies, &mut response.response) {
+            done.queue_end = self.queue_end(&client);
         }
         response
     }
@@ -248,10 +254,7 @@ impl ShardState {
                 let mut subscriptions = connected.subscriptions.iter();
                 connected.is_announced = !subscriptions.any(|one| self.announcements.is_missing(&one.filter));
             }
-            Some(Response::Done(done)) => {
-                done.outbox_number = number;
-                done.queue_end = self.queue_end(client);
-            }
+            Some(Response::Done(done)) => done.outbox_number = number,
             _ => {}
         }
     }
