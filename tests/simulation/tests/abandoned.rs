@@ -90,7 +90,7 @@ async fn stall(world: &World) -> Result<()> {
     let other = 1 + stalled % nodes;
     let mut watcher = connect_at_last(other, ConnectOptions::v5("watcher")).await?;
     watcher.subscribe("wills", 1).await?;
-    // By the wall clocks, the first attempts are the later ones.
+    // Set the wall clocks so that the first attempts seem to be the later ones.
     world.fault(Fault::ClockJump(stalled, HOUR));
     world.fault(Fault::ClockSetBack(other, HOUR));
     sleep(MOMENT).await;

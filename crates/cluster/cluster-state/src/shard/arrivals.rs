@@ -1,8 +1,8 @@
 //! Orders the CONNECTs of a client id by their arrival at the cluster. A CONNECT is *overtaken* if
 //! a connection that arrived later has taken effect. It then changes nothing.
 //!
-//! For example, node A reads a CONNECT and freezes. The device gives up, connects to node B, and
-//! disconnects. A's command is committed last, but must neither delete the session nor leave a will.
+//! Suppose that node A reads a CONNECT and freezes. The device gives up, connects to node B, and
+//! disconnects. A's command is committed last. It must not delete the session or leave a will.
 //!
 //! A session has the arrival of its last connection. `Arrivals` keeps it after the session's end.
 //! All times are the cluster's time, which does not follow wall clocks.

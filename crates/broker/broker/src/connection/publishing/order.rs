@@ -35,7 +35,7 @@ use crate::routing::proposal::is_rejected;
 pub(in crate::connection) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Topics that are remembered one by one. Beyond that, every topic counts as having a backlog.
 const BACKLOG_TOPICS_MAX: usize = 64;
-/// Beyond this many bytes without PUBREL, QoS 2 messages are released early. A library sends its
+/// QoS 2 messages are released early beyond this many bytes without PUBREL. A library sends its
 /// PUBRELs behind a burst of files, and these would all reach a clean session's queue at once.
 pub(super) const UNRELEASED_BYTES_MAX: usize = 4 << 20;
 
