@@ -40,6 +40,7 @@ pub struct Client {
     connack: Option<ConnAck>,
     user: Option<ByteString>,
     replaces_slashes: bool,
+    answer_limit: Duration,
 }
 
 /// Subscription options with this QoS and all other fields 0.
@@ -76,12 +77,19 @@ impl Client {
             connack: None,
             user: None,
             replaces_slashes: false,
+            answer_limit: LIMIT,
         }
     }
 
     /// Sends blanks for the slashes in its client id. With tenants, other clients may have none.
     pub fn without_slashes(mut self) -> Client {
         self.replaces_slashes = true;
+        self
+    }
+
+    /// Waits this long for each answer, instead of `LIMIT`.
+    pub fn with_answer_limit(mut self, limit: Duration) -> Client {
+        self.answer_limit = limit;
         self
     }
 
@@ -556,7 +564,7 @@ impl Client {
     async fn expect(&mut self, wanted: impl Fn(&Packet) -> bool, name: &str) -> Result<Packet> {
         loop {
             let packet = self
-                .read_packet(LIMIT)
+                .read_packet(self.answer_limit)
                 .await
                 .with_context(|| format!("waiting for {name}"))?
                 .with_context(|| format!("the broker closed the connection instead of sending {name}"))?;

@@ -338,7 +338,8 @@ async fn thousands_of_filters_in_one_packet_are_served() -> Result<()> {
             .map(|number| format!("{prefix}/{number}/state"))
             .collect();
         names.push(kept);
-        let mut hub = connected(options).await?;
+        // Five nodes need seconds of CPU time for these filters, which they share with other tests.
+        let mut hub = connected(options).await?.with_answer_limit(3 * harness::LIMIT);
         let filters: Vec<_> = names
             .iter()
             .map(|name| (name.as_str(), subscription_options(1)))
