@@ -261,7 +261,9 @@ async fn fill_restart_and_delete(kind: Kind) -> Result<()> {
     let copies = if matches!(kind, Kind::Subscriptions) { 3 } else { 1 };
     ensure!(
         accepted * size * copies >= STORED_MIN,
-        "refused after only {accepted} items"
+        "refused after only {accepted} items: {}{}",
+        small.ctl("refusals")?,
+        small.cluster.admin_get(1, "/api/v1/overview")?
     );
     small.restart_with(shown_as, accepted * size).await?;
     small.ctl(&kind.deletion())?;

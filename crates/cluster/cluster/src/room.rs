@@ -90,6 +90,14 @@ impl Room {
         self.pace.overdrawn(self.verdict().allowance)
     }
 
+    /// The resource of which this node has accepted an eighth more than its pace allows. Messages
+    /// alone do not get that far, so those who wait for less never starve behind them.
+    pub fn exceeded(&self) -> Option<Resource> {
+        let allowance = self.verdict().allowance;
+        self.pace
+            .overdrawn(Size::new(allowance.disk_bytes / 8, allowance.memory_bytes / 8))
+    }
+
     /// Whether data of this size fits on the disks at once.
     pub fn fits(&self, size: Size) -> bool {
         size.disk_bytes <= self.verdict().disk_bytes_max

@@ -116,11 +116,11 @@ impl Pace {
         self.memory.charge(size.memory_bytes);
     }
 
-    /// The resource of which twice the allowance was accepted.
-    pub(super) fn overdrawn(&self, allowance: Size) -> Option<Resource> {
+    /// The resource of which more than `excess` was accepted beyond the allowance.
+    pub(super) fn overdrawn(&self, excess: Size) -> Option<Resource> {
         let is_overdrawn = |credit: &Credit, bytes: u64| credit.left() < -(bytes as i64);
-        let disk = is_overdrawn(&self.disk, allowance.disk_bytes).then_some(Resource::Disk);
-        disk.or(is_overdrawn(&self.memory, allowance.memory_bytes).then_some(Resource::Memory))
+        let disk = is_overdrawn(&self.disk, excess.disk_bytes).then_some(Resource::Disk);
+        disk.or(is_overdrawn(&self.memory, excess.memory_bytes).then_some(Resource::Memory))
     }
 
     fn used_up(&self) -> Option<Resource> {

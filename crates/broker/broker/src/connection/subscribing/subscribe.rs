@@ -202,7 +202,7 @@ impl SubscribeHandler<'_> {
     /// Checks filters against rules and limits, yielding after each batch. Refused ones are
     /// replaced by their reason codes.
     pub(super) fn check_filters(&mut self, mut check: SubscribeCheck) {
-        if self.client.node.cluster.room().overdrawn().is_some() {
+        if self.client.node.cluster.room().exceeded().is_some() {
             let node = Arc::clone(&self.client.node);
             return self.wait_for(async move { Step::Paced(check, node.await_pace().await) });
         }

@@ -38,20 +38,20 @@ impl Node {
         self.lacks_for_state().or_else(overdrawn)
     }
 
-    /// Waits for the end of a burst that is far above the pace.
+    /// Waits for the end of a burst that exceeds the pace.
     pub(crate) async fn await_pace(&self) -> Result<(), Fault> {
         let room = self.cluster.room();
-        let Some(overdrawn) = room.overdrawn() else {
+        let Some(exceeded) = room.exceeded() else {
             return Ok(());
         };
         let passed = async {
-            while room.overdrawn().is_some() {
+            while room.exceeded().is_some() {
                 tokio::time::sleep(PACE_CHECK_INTERVAL).await;
             }
         };
         timeout_despite_stall(PACE_TIMEOUT, passed)
             .await
-            .map_err(|_| Fault::Behind(overdrawn.into()))
+            .map_err(|_| Fault::Behind(exceeded.into()))
     }
 
     /// Checks whether a new session may be created. If not, the client can only resume one.
@@ -96,9 +96,6 @@ impl Node {
             // A node without peers stores no routes.
             self.overload.refuses_persistence().then_some(Limited::Overload)
         } else {
-            // A SUBSCRIBE waits only at twice the allowance. These must stop at the allowance
-            // itself, or they would exhaust the room that the small ones need.
-            cost = cost.times(2);
             self.lacks_for_state()
         };
         if let Some(lacking) = lacking {
