@@ -49,7 +49,7 @@ listeners:
     protocol: tcp
     ## @param listeners.mqtt.port Port of the node and the service
     port: 1883
-    ## @param listeners.mqtt.insecure Permits unencrypted connections and anonymous clients, so that the chart works without certificates. Disable the listener when you have some
+    ## @param listeners.mqtt.insecure Permits unencrypted connections, so that the chart works without certificates. Disable the listener when you have some
     insecure: true
   ws:
     ## @param listeners.ws.enabled MQTT over WebSocket, within the Kubernetes cluster
@@ -77,8 +77,8 @@ listeners:
 ## @extra listeners.NAME.enabled Whether the listener exists. Default: true for listeners that you add
 ## @extra listeners.NAME.protocol `tcp`, `tls`, `ws` or `wss`
 ## @extra listeners.NAME.port Port of the node, and of the service unless `service.port` is set
-## @extra listeners.NAME.insecure Permits unencrypted connections and anonymous clients
-## @extra listeners.NAME.allowAnonymous Permits anonymous clients over TLS, and if users are configured
+## @extra listeners.NAME.insecure Permits unencrypted connections
+## @extra listeners.NAME.allowAnonymous Permits clients without a password or a certificate. Default: false
 ## @extra listeners.NAME.path Path of the WebSocket, such as `/mqtt`; others get 404. Default: any path
 ## @extra listeners.NAME.allowedOrigins Origins of web pages on other hosts that may connect by WebSocket, such as `https://app.example`; `*`: all
 ## @extra listeners.NAME.proxyProtocol PROXY protocol of the load balancer, versions 1 and 2: `off`, `optional` or `required`
@@ -141,12 +141,10 @@ ingress:
     annotations: {}
 
 ## @section Authentication and access
-## Files come from existing secrets, and are reloaded without a restart when they change. Other settings are in
-## `config.auth` and `config.access`.
+## The users of `flotilla ctl users` need no value. Files come from existing secrets, and are reloaded without a restart
+## when they change. Other settings are in `config.auth` and `config.access`.
 
 auth:
-  ## @param auth.clusterUsers Authenticates with the users of `flotilla ctl users`. Anonymous clients are refused even before the first user exists
-  clusterUsers: false
   passwords:
     ## @param auth.passwords.existingSecret Secret with a password file, as created by `flotilla passwd`
     existingSecret: ""
@@ -373,7 +371,9 @@ networkPolicy:
   adminFrom: []
   ## @param networkPolicy.extraIngress Additional ingress rules
   extraIngress: []
-  ## @param networkPolicy.extraEgress Additional egress rules, such as those for the targets of `config.integrations`
+  ## @param networkPolicy.allowTargets Permits connections to the integrations, login service and keys in these values: their ports at any address, and the namespaces of services
+  allowTargets: true
+  ## @param networkPolicy.extraEgress Additional egress rules for the nodes and the upgrade hook, such as one for the control plane of a service mesh
   extraEgress: []
 
 ## @section Watching

@@ -20,6 +20,7 @@
 {{- fail "updatePartition: has no effect with updateStrategy `OnDelete`; set it to 0" -}}
 {{- end -}}
 {{- include "flotilla.checkChanges" . -}}
+{{- include "flotilla.checkLockout" . -}}
 {{- $auth := default dict .Values.config.auth -}}
 {{- if and .Values.auth.passwords.existingSecret $auth.password_file -}}
 {{- fail "auth.passwords.existingSecret and config.auth.password_file exclude each other" -}}
@@ -75,9 +76,6 @@
 {{- if not (or .tls.existingSecret .tls.certManager.issuerRef) -}}
 {{- fail (printf "%s.tls: needs a certificate: set existingSecret to a secret with tls.crt and tls.key, or certManager.issuerRef" $path) -}}
 {{- end -}}
-{{- if not (or (and .tls.clientCa.existingSecret (not .tls.clientCa.optional)) .allowAnonymous .insecure (include "flotilla.knowsUsers" $)) -}}
-{{- fail (printf "%s: no authentication is configured: set tls.clientCa.existingSecret to require client certificates, auth.clusterUsers or auth.passwords.existingSecret to require passwords, or allowAnonymous to permit anonymous clients" $path) -}}
-{{- end -}}
 {{- $clientCa := .tls.clientCa -}}
 {{- range $key := list "crlKey" "optional" "strict" -}}
 {{- if and (get $clientCa $key) (not $clientCa.existingSecret) -}}
@@ -101,7 +99,7 @@
 {{- end -}}
 {{- end -}}
 
-{{/* An Ingress needs a backend that authenticates its clients. */}}
+{{/* An Ingress needs a backend that can serve it. */}}
 {{- define "flotilla.checkIngress" -}}
 {{- if and ((.Values.ingress).dashboard).enabled (not .Values.admin.tokens.existingSecret) -}}
 {{- fail "ingress.dashboard: needs tokens; set admin.tokens.existingSecret" -}}
@@ -120,9 +118,6 @@
 {{- $ingress := $.Values.ingress -}}
 {{- if and ($ingress.dashboard).enabled $ingress.websocket.host (eq $ingress.dashboard.host $ingress.websocket.host) (has $listener.path (list "" "/")) -}}
 {{- fail (printf "ingress.websocket: has the host and path of the dashboard; set another host, or listeners.%s.path" $name) -}}
-{{- end -}}
-{{- if not (or $listener.allowAnonymous (include "flotilla.knowsUsers" $)) -}}
-{{- fail (printf "ingress.websocket: would admit anonymous clients from outside; set auth.clusterUsers, auth.passwords.existingSecret or listeners.%s.allowAnonymous" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

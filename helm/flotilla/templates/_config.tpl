@@ -38,7 +38,8 @@
 {{- with .allowedOrigins -}}{{- $_ := set $table "allowed_origins" . -}}{{- end -}}
 {{- end -}}
 {{- if .insecure -}}{{- $_ := set $table "insecure" true -}}{{- end -}}
-{{- if or .allowAnonymous .clusterUsers -}}{{- $_ := set $table "allow_anonymous" .allowAnonymous -}}{{- end -}}
+{{- /* Always written, since `insecure` alone would admit anonymous clients. */}}
+{{- $_ := set $table "allow_anonymous" .allowAnonymous -}}
 {{- if ne .proxyProtocol "off" -}}
 {{- $_ := set $table "proxy_protocol" .proxyProtocol -}}
 {{- $_ := set $table "proxy_trusted" .proxyTrusted -}}
@@ -87,15 +88,6 @@
 {{- toJson $volumes -}}
 {{- end -}}
 
-{{/* `yes` if clients can authenticate with something else than a certificate, otherwise empty. */}}
-{{- define "flotilla.knowsUsers" -}}
-{{- $auth := default dict .Values.config.auth -}}
-{{- $http := default dict $auth.http -}}
-{{- if or (dig "clusterUsers" false .Values.auth) .Values.auth.passwords.existingSecret .Values.auth.jwt.existingSecret $auth.password_file $auth.jwt_keys $auth.jwt_keys_url $http.url -}}
-yes
-{{- end -}}
-{{- end -}}
-
 {{/* Sections of the broker's configuration by name, as JSON. */}}
 {{- define "flotilla.sections" -}}
 {{- $config := omit (deepCopy .Values.config) "streams" "integrations" -}}
@@ -131,7 +123,6 @@ key = "/etc/flotilla/cluster-tls/tls.key"
 {{- range include "flotilla.listeners" . | fromJsonArray }}
 
 [[listeners]]
-{{- $_ := set . "clusterUsers" (dig "clusterUsers" false $.Values.auth) }}
 {{- /* Such a service has an IPv6 address. With PreferDualStack, the kernel may lack IPv6. */}}
 {{- $hasIpv6 := and .service.enabled (eq (default "" .service.ipFamilyPolicy) "RequireDualStack") }}
 {{- include "flotilla.toml.listener" (set . "address" (ternary "[::]" $.Values.bindAddress $hasIpv6)) }}

@@ -91,6 +91,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- $_ := set $listener "service" (mergeOverwrite $service (default dict $given.service | deepCopy)) -}}
 {{- $_ := set $listener "tls" (mergeOverwrite $tls (default dict $given.tls | deepCopy)) -}}
 {{- $_ := set $listener "encrypted" (has $listener.protocol (list "tls" "wss")) -}}
+{{- $clientCa := $listener.tls.clientCa -}}
+{{- $_ := set $listener "needsCertificate" (and (not (empty $clientCa.existingSecret)) (not $clientCa.optional)) -}}
 {{- $_ := set $listener "external" (and $listener.service.enabled (ne $listener.service.type "ClusterIP")) -}}
 {{- if $listener.enabled -}}
 {{- $all = append $all $listener -}}
@@ -200,27 +202,6 @@ tlsConfig:
       key: {{ dig "caKey" "ca.crt" $.Values.admin.tls }}
   {{- end -}}
 {{- end -}}
-{{- end -}}
-
-{{/* Egress rules for the nodes and for DNS. */}}
-{{- define "flotilla.egress" -}}
-- to:
-    - podSelector:
-        matchLabels:
-          {{- include "flotilla.selectorLabels" . | nindent 10 }}
-  ports:
-    - port: {{ .Values.cluster.port }}
-      protocol: TCP
-# DNS, wherever it runs in the Kubernetes cluster.
-- ports:
-    - port: 53
-      protocol: UDP
-    - port: 53
-      protocol: TCP
-    - port: 5353
-      protocol: UDP
-    - port: 5353
-      protocol: TCP
 {{- end -}}
 
 {{/* Name of the listener behind the Ingress. Empty without one. */}}

@@ -23,7 +23,7 @@ metadata:
 data: {{ toJson $data }}
 {{- end }}
 ---
-# The hook of the next upgrade reads the size here, since a stopped cluster cannot report it.
+# The next upgrade compares its values with these, since a stopped cluster cannot report them.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -34,3 +34,4 @@ metadata:
   {{- include "flotilla.annotations" (list . (include "flotilla.sizeAnnotations" . | fromJson)) }}
 data:
   replicaCount: {{ quote .Values.replicaCount }}
+  openListeners: {{ include "flotilla.openListeners" . | quote }}

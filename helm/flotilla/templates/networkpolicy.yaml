@@ -57,7 +57,9 @@ spec:
     {{- end }}
   egress:
     {{- include "flotilla.egress" . | nindent 4 }}
-    {{- with .Values.networkPolicy.extraEgress }}
-    {{- toYaml . | nindent 4 }}
+    {{- if dig "allowTargets" true .Values.networkPolicy }}
+    {{- with include "flotilla.targetEgress" . }}
+    {{- . | nindent 4 }}
+    {{- end }}
     {{- end }}
 {{- end }}

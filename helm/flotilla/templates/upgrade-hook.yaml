@@ -32,6 +32,15 @@ spec:
 {{- $env := list (dict "name" "POD_NAME" "value" (print $full "-0"))
       (dict "name" "FLOTILLA__CLUSTER__ADVERTISE" "value" (include "flotilla.advertise" .))
       (dict "name" "PREVIOUS_REPLICA_COUNT" "valueFrom" (dict "configMapKeyRef" $size)) }}
+{{- /* With look-ups, the rendering has checked this. A rollback could not set the missing value.
+       These are variables, since the image of 0.7.0 would refuse new flags. */}}
+{{- if not (include "flotilla.isLive" .) }}
+{{- $open := merge (dict "key" "openListeners") $size }}
+{{- $env = append $env (dict "name" "PREVIOUS_OPEN_LISTENERS" "valueFrom" (dict "configMapKeyRef" $open)) }}
+{{- with include "flotilla.closedByDefault" . }}
+{{- $env = append $env (dict "name" "LISTENERS_CLOSED_BY_DEFAULT" "value" .) }}
+{{- end }}
+{{- end }}
 {{- $mounts := list (dict "name" "config" "path" "/etc/flotilla/config" "source" (dict "configMap" (dict "name" $name))) }}
 {{- /* Optional, so that the hook starts and names a missing file. */}}
 {{- range include "flotilla.secretMounts" . | fromJsonArray }}

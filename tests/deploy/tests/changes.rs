@@ -386,7 +386,7 @@ fn an_upgrade_renders_with_the_values_of_the_previous_release() -> Result<()> {
 }
 
 /// Notes that the chart prints after an installation with these values.
-fn notes(helm: &Path, values: &str) -> Result<String> {
+pub(crate) fn notes(helm: &Path, values: &str) -> Result<String> {
     let install = [
         "install",
         "flotilla",
@@ -428,10 +428,12 @@ fn the_notes_suggest_to_scale_in_only_where_that_is_permitted() -> Result<()> {
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
-fn the_notes_warn_if_the_network_policy_keeps_integrations_from_their_targets() -> Result<()> {
-    let (helm, told) = (tool("helm"), "the targets of config.integrations");
-    ensure!(notes(&helm, INTEGRATION)?.contains(told), "no warning");
-    let permitted = format!("{INTEGRATION},networkPolicy.extraEgress[0].ports[0].port=443");
+fn the_notes_warn_if_the_network_policy_does_not_know_a_target() -> Result<()> {
+    let (helm, told) = (tool("helm"), "config.integrations.a.url_file");
+    ensure!(!notes(&helm, INTEGRATION)?.contains(told), "a needless warning");
+    let hidden = INTEGRATION.replace("url=https://a.example", "url_file=/url");
+    ensure!(notes(&helm, &hidden)?.contains(told), "no warning");
+    let permitted = format!("{hidden},networkPolicy.extraEgress[0].ports[0].port=8443");
     ensure!(!notes(&helm, &permitted)?.contains(told), "a needless warning");
     Ok(())
 }
@@ -441,15 +443,13 @@ fn the_notes_warn_if_the_network_policy_keeps_integrations_from_their_targets() 
 fn the_notes_name_the_listeners_that_require_authentication() -> Result<()> {
     let helm = tool("helm");
     let told = "Clients have to authenticate at: ";
-    let users = "auth.passwords.existingSecret=users";
-    ensure!(
-        !notes(&helm, "replicaCount=3")?.contains(told),
-        "no listener requires authentication"
-    );
-    let with_users = notes(&helm, users)?;
-    ensure!(with_users.contains(&format!("{told}mqtt, ws.")), "{with_users}");
-    let open = notes(&helm, &format!("{users},listeners.mqtt.allowAnonymous=true"))?;
+    let closed = notes(&helm, "replicaCount=3")?;
+    ensure!(closed.contains(&format!("{told}mqtt, ws.")), "{closed}");
+    ensure!(!closed.contains("open to anonymous clients"), "{closed}");
+    let values = "auth.passwords.existingSecret=users,listeners.mqtt.allowAnonymous=true";
+    let open = notes(&helm, values)?;
     ensure!(open.contains(&format!("{told}ws.")), "{open}");
+    ensure!(open.contains("open to anonymous clients: mqtt."), "{open}");
     Ok(())
 }
 

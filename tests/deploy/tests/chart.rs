@@ -341,9 +341,7 @@ fn unknown_and_invalid_values_are_refused() -> Result<()> {
 fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
     let helm = tool("helm");
     let tls = "listeners.mqtts.enabled=true";
-    let unknown_clients = format!("{tls},listeners.mqtts.tls.existingSecret=x");
-    let revoked =
-        format!("{unknown_clients},listeners.mqtts.insecure=true,listeners.mqtts.tls.clientCa.crlKey=x");
+    let revoked = format!("{tls},listeners.mqtts.tls.existingSecret=x,listeners.mqtts.tls.clientCa.crlKey=x");
     for (value, reason) in [
         ("enabled=false", "unless this chart is a dependency"),
         ("updateStrategy=OnDelete,updatePartition=1", "set it to 0"),
@@ -357,7 +355,6 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
         ("admin.tokens.publishKey=x", "without admin.tokens.existingSecret"),
         ("admin.port=7883", "admin.port and cluster.port have to differ"),
         (tls, "needs a certificate"),
-        (unknown_clients.as_str(), "no authentication is configured"),
         (revoked.as_str(), "crlKey: has no effect without existingSecret"),
         (
             "auth.jwt.existingSecret=x",

@@ -95,10 +95,6 @@ fn values_that_would_expose_or_lose_data_are_refused() -> Result<()> {
             "ingress.dashboard.enabled=true,ingress.dashboard.host=a",
             "needs tokens",
         ),
-        (
-            "ingress.websocket.enabled=true,ingress.websocket.host=a",
-            "anonymous clients",
-        ),
     ] {
         refused(&tool("helm"), values, reason)?;
     }

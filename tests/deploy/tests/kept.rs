@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::support::{KubernetesApi, object, run, tool};
 
 /// An empty list, from which the chart learns that Helm itself applies it.
-fn no_config_maps() -> Value {
+pub(crate) fn no_config_maps() -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMapList", "items": []})
 }
 

@@ -5,13 +5,9 @@ listeners:
   mqtts:
     enabled: true
     tls: {existingSecret: server}
-auth:
-  clusterUsers: true
 admin:
   tokens: {existingSecret: operators, publishKey: publish}
   tls: {existingSecret: admin, serverName: flotilla.example}
 metrics:
   serviceMonitor: {enabled: true}
-config:
-  auth: {client_ids: first-user}
 backup: {enabled: true, keep: 3, restore: latest}

@@ -1,5 +1,4 @@
 # Both Ingresses, the admission policy, and the pods of a recovery.
-auth: {clusterUsers: true}
 admin:
   tokens: {existingSecret: operators}
 listeners:

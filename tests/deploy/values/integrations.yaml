@@ -30,9 +30,3 @@ config:
       table: public.presence
       columns: {device: "${client}", event: "${payload}"}
       password_file: /etc/flotilla/integrations/targets/history
-networkPolicy:
-  extraEgress:
-    - ports: [{port: 443}, {port: 8883}]
-    - ports: [{port: 5432}]
-      to:
-        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: data}}

@@ -29,6 +29,3 @@ access:
     group staff     anna
 admin:
   tokens: {existingSecret: operators, readKey: read}
-networkPolicy:
-  extraEgress:
-    - ports: [{port: 443, protocol: TCP}]

@@ -144,6 +144,13 @@ pub(crate) struct PrepareUpgradeArguments {
     /// Number of pods before the upgrade, running or not. A stopped cluster may not get fewer.
     #[arg(long, value_name = "COUNT", env = "PREVIOUS_REPLICA_COUNT")]
     pub(crate) previous_pods: Option<u32>,
+    /// Listeners that admit anonymous clients before the upgrade, separated by commas. Default: all.
+    #[arg(long, value_name = "NAMES", env = "PREVIOUS_OPEN_LISTENERS")]
+    pub(crate) previous_open: Option<String>,
+    /// Listeners that the upgrade closes only by default. None of them may have been open.
+    #[arg(long, value_name = "NAMES", env = "LISTENERS_CLOSED_BY_DEFAULT")]
+    #[arg(value_delimiter = ',')]
+    pub(crate) closed_by_default: Vec<String>,
     /// Directory whose files may be missing, since they come with the upgrade (repeatable).
     #[arg(long, value_name = "DIR")]
     pub(crate) pending: Vec<String>,

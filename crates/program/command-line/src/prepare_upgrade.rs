@@ -27,7 +27,11 @@ pub(crate) fn run(arguments: &PrepareUpgradeArguments) -> anyhow::Result<()> {
 }
 
 async fn prepare(arguments: &PrepareUpgradeArguments) -> anyhow::Result<()> {
-    // Argo CD runs the hook before the first installation, too. Its secrets may not exist yet.
+    // Argo CD runs the hook before the first installation, too. That has no clients to lock out,
+    // and its secrets may not exist yet.
+    if arguments.previous_pods.is_some() {
+        plan::check_lockout(arguments.previous_open.as_deref(), &arguments.closed_by_default)?;
+    }
     if pods::are_absent(arguments).await {
         plan::check_stopped(arguments.previous_pods, arguments.pods)?;
         println!("no pod is running: nothing to prepare");

@@ -1,6 +1,6 @@
 //! The manual's examples of values: streams, integrations, TLS and users.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::load::Load;
 use super::release::{CTL, Release, blocks, with_release};
@@ -13,11 +13,27 @@ use super::release::{CTL, Release, blocks, with_release};
 fn the_examples_of_the_manual_work() -> Result<()> {
     with_release(|release| {
         release.install()?;
+        add_the_first_user(release)?;
         let load = Load::start(release.mqtt_address()?)?;
         add_and_remove_streams_and_integrations(release)?;
         load.judge()?;
         require_tls_and_users(release)
     })
+}
+
+/// Uses the listener `ws`, for which the tests keep the defaults.
+fn add_the_first_user(release: &Release<'_>) -> Result<()> {
+    let address = release.service_address("flotilla-ws", 8083)?;
+    let publish = format!("flotilla pub -h ws://{address} -t hello -m world -q 1");
+    release
+        .sandbox
+        .wait_for(&format!("{publish} 2>&1 | grep 'Log in with'"))?;
+    let printed = release.follow("First login")?;
+    let (_, password) = printed.rsplit_once("password: ").context("a password")?;
+    release
+        .sandbox
+        .wait_for(&format!("{publish} -u my-app -P {password}"))
+        .map(drop)
 }
 
 fn add_and_remove_streams_and_integrations(release: &Release<'_>) -> Result<()> {
@@ -54,7 +70,7 @@ fn add_and_remove_streams_and_integrations(release: &Release<'_>) -> Result<()> 
 
 fn require_tls_and_users(release: &Release<'_>) -> Result<()> {
     let section = "TLS listener for external clients";
-    let [upgrade, add_user] = blocks(section, "sh")?;
+    let [upgrade] = blocks(section, "sh")?;
     let [example] = blocks(section, "yaml")?;
     // A secret stands in for cert-manager. `helm test` needs a listener without TLS, and a rule.
     let is_kept = |line: &&str| {
@@ -84,5 +100,5 @@ fn require_tls_and_users(release: &Release<'_>) -> Result<()> {
     );
     let log = release.shell("helm test flotilla -n mqtt --logs")?;
     ensure!(log.contains("messages sent and received"), "{log}");
-    release.shell(&add_user).map(drop)
+    Ok(())
 }

@@ -78,6 +78,8 @@ impl Release<'_> {
         )?;
         // Other tests share the machine, and a starved node is not the subject here.
         self.set("config: {cluster: {lease_timeout: 15s, down_after: 20s}}")?;
+        // The clients of the load have no password.
+        self.set_example("Anonymous clients")?;
         self.set_example("Install")
     }
 

@@ -70,6 +70,9 @@ fn the_last_release_is_upgraded_and_its_claims_are_used_again() -> Result<()> {
         release.wait_for_members(4)?;
         let secret = release.cluster_secret()?;
         let load = Load::start(release.mqtt_address()?)?;
+        // The old chart has left this listener open. The refusal adds no revision.
+        release.expect_refusal(UPGRADE, "listeners.ws.allowAnonymous: not set")?;
+        release.set("listeners: {ws: {allowAnonymous: false}}")?;
         // The new hook needs the answers of the old nodes for this refusal.
         release.expect_refusal(&format!("{UPGRADE} --set replicaCount=2"), "3 copies")?;
         // Revision 3: the old hook scales in, which leaves a claim with data of the old version.

@@ -41,6 +41,25 @@ pub(super) fn check_stopped(previous_pods: Option<u32>, pods: u32) -> anyhow::Re
     Ok(())
 }
 
+/// Refuses to close an open listener by default. A release of 0.7.0 does not record its open
+/// listeners, so all of them count. The chart makes the same check where it can see the release.
+pub(super) fn check_lockout(previous_open: Option<&str>, closed_by_default: &[String]) -> anyhow::Result<()> {
+    let values: Vec<String> = closed_by_default
+        .iter()
+        .filter(|name| previous_open.is_none_or(|open| open.split(',').any(|open| open == name.as_str())))
+        .map(|name| format!("listeners.{name}.allowAnonymous"))
+        .collect();
+    if !values.is_empty() {
+        bail!(
+            "{}: not set, so this upgrade would lock out clients without a password. Set true to admit \
+             them, or false if all clients log in with users of `flotilla ctl users` \
+             (docs/operation/kubernetes.md)",
+            values.join(", ")
+        );
+    }
+    Ok(())
+}
+
 pub(super) fn next_step(survey: &Survey, target: &Target) -> Step {
     let founded = survey.answers.iter().filter(|answer| answer.node.founded);
     if let Some(reason) = founded.clone().find_map(|answer| mismatch(&answer.node, target)) {
