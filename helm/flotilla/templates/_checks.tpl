@@ -28,6 +28,9 @@
 {{- if and .Values.auth.jwt.existingSecret (not $auth.jwt_algorithms) -}}
 {{- fail "auth.jwt.existingSecret: set config.auth.jwt_algorithms to the signature algorithms of the tokens, such as [ES256]" -}}
 {{- end -}}
+{{- if and $auth.jwt_keys_url (not $auth.jwt_audience) -}}
+{{- fail "config.auth.jwt_keys_url: set config.auth.jwt_audience to the `aud` of the tokens for this broker, or to \"*\" to accept the provider's tokens for all applications" -}}
+{{- end -}}
 {{- if and .Values.auth.serviceCa.existingSecret (not (or $auth.jwt_keys_url (and $auth.http (or $auth.http.url $auth.http.publish_url $auth.http.subscribe_url)))) -}}
 {{- fail "auth.serviceCa.existingSecret: has no effect without config.auth.jwt_keys_url or config.auth.http.url" -}}
 {{- end -}}

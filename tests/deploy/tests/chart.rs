@@ -360,6 +360,10 @@ fn contradicting_values_are_refused_with_a_solution() -> Result<()> {
             "auth.jwt.existingSecret=x",
             "the signature algorithms of the tokens",
         ),
+        (
+            "config.auth.jwt_keys_url=https://id.example/keys",
+            "set config.auth.jwt_audience",
+        ),
         ("auth.serviceCa.existingSecret=x", "has no effect without"),
         (
             "auth.passwords.existingSecret=x,config.auth.password_file=/y",

@@ -76,7 +76,7 @@ fn nodes_may_reach_kafka_token_endpoints_the_login_service_and_keys() -> Result<
             "1 443",
         ),
         (
-            json!({"config": {"auth": {"jwt_keys_url": url(1), "http": service}}, "extraEnv": [variable]}),
+            json!({"config": {"auth": {"jwt_keys_url": url(1), "jwt_audience": "mqtt", "http": service}}, "extraEnv": [variable]}),
             "1 2 3 4 5 6",
         ),
     ] {
