@@ -66,6 +66,7 @@ fn nodes_may_reach_kafka_token_endpoints_the_login_service_and_keys() -> Result<
     let kafka = json!({"servers": ["a.example.org:9093", "b.example.org"], "oauth_url": url(1)});
     let service =
         json!({"url": url(2), "publish_url": url(3), "subscribe_url": url(4), "superuser_url": url(5)});
+    let auth = json!({"jwt_keys_url": url(1), "jwt_audience": "mqtt", "http": service});
     let variable = json!({"name": "FLOTILLA__ADMIN__JWT_KEYS_URL", "value": url(6)});
     for (values, expected) in [
         (json!({}), ""),
@@ -76,7 +77,7 @@ fn nodes_may_reach_kafka_token_endpoints_the_login_service_and_keys() -> Result<
             "1 443",
         ),
         (
-            json!({"config": {"auth": {"jwt_keys_url": url(1), "jwt_audience": "mqtt", "http": service}}, "extraEnv": [variable]}),
+            json!({"config": {"auth": auth}, "extraEnv": [variable]}),
             "1 2 3 4 5 6",
         ),
     ] {
