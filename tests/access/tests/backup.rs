@@ -146,6 +146,12 @@ fn proxy(
     Ok(address)
 }
 
+/// `ctl` sends the node's token to the port of a proxy only with this flag.
+fn token_flag(world: &World) -> String {
+    let file = world.broker.data_dir().join("API_TOKEN");
+    format!("--token-file {}", file.display())
+}
+
 /// The lines of a request's head, and its body.
 fn read_request(client: &TcpStream) -> io::Result<(Vec<String>, String)> {
     let mut reader = BufReader::new(client);
@@ -185,7 +191,7 @@ async fn a_backup_fails_and_deletes_nothing_if_any_of_its_reads_is_refused() -> 
                     request.starts_with("GET") && counter.fetch_add(1, Ordering::SeqCst) == refused;
                 is_refused.then_some((status, "not here"))
             })?;
-            let result = harness::ctl(address, &line, "");
+            let result = harness::ctl(address, &format!("{line} {}", token_flag(&world)), "");
             let is_kept = std::fs::read_to_string(&good).is_ok_and(|text| text == "the last good one");
             if reads.load(Ordering::SeqCst) <= refused {
                 result?;
@@ -228,7 +234,8 @@ fn an_exact_restore_does_not_take_a_404_for_a_removal() -> Result<()> {
     let address = proxy(world.broker.admin_addr(), |request| {
         request.starts_with("DELETE").then_some((404, "not here"))
     })?;
-    let error = harness::ctl(address, "restore --exact", &backup).unwrap_err();
+    let line = format!("restore --exact {}", token_flag(&world));
+    let error = harness::ctl(address, &line, &backup).unwrap_err();
     ensure!(error.to_string().contains("intruder is not removed"), "{error}");
     ctl(&world, "restore --exact", &backup)?;
     ensure!(!ctl(&world, "users", "")?.contains("intruder"));

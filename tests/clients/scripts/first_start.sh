@@ -3,7 +3,7 @@
 # A terminal shows the screen and nothing else.
 python3 -c 'import pty; pty.spawn(["flotilla", "start"])' > terminal.log &
 eventually grep -q 'Not secured yet' terminal.log
-grep 'Dashboard  *http://127.0.0.1:9100/' terminal.log
+grep 'Dashboard  *http://127.0.0.1:9100/#token='"$(cat flotilla-data/API_TOKEN)" terminal.log
 grep 'Build  *not optimized' terminal.log
 $(grep -o 'flotilla pub .* hi' terminal.log) -q 1 -r
 [ "$($(grep -o 'flotilla sub .* hello' terminal.log) -C 1)" = hi ]
@@ -27,7 +27,7 @@ kill -9 $!
 fails wait $!
 command flotilla "${second[@]}" 2> secured.log &
 eventually grep -q 'Not secured yet' secured.log
-fails grep -E 'No password|No access rules|\(new\)|raft_engine' secured.log
+fails grep -E 'No password|No access rules|\(new\)|raft_engine|#token=' secured.log
 
 # A JSON log stays JSON, and has the warnings.
 export FLOTILLA__LOG__FORMAT=json

@@ -24,10 +24,22 @@ async fn browser() -> Result<Browser> {
     tokio::task::spawn_blocking(Browser::start).await?
 }
 
+/// The link to a node's dashboard, with the token from its file `API_TOKEN` if it has that.
+fn link(node: SocketAddr) -> String {
+    let token = || {
+        let config = Api::at(node).get("/api/v1/config").ok()?;
+        let mut settings = config["items"].as_array()?.iter();
+        let folder = settings.find(|one| one["key"] == "data_dir")?["value"].as_str()?;
+        std::fs::read_to_string(format!("{}/API_TOKEN", folder.trim_matches(['"', '\'']))).ok()
+    };
+    let fragment = tokio::task::block_in_place(token).map(|token| format!("token={}", token.trim()));
+    format!("http://{node}/#{}", fragment.unwrap_or_default())
+}
+
 /// Opens a page of a node's dashboard on a wide screen.
 async fn open(browser: &Browser, node: SocketAddr, hash: &str) -> Result<Page> {
     let mut page = browser.page(1440, 900, false).await?;
-    page.open(&format!("http://{node}/#/{hash}")).await?;
+    page.open(&format!("{}/{hash}", link(node))).await?;
     Ok(page)
 }
 
@@ -41,10 +53,11 @@ async fn fits(page: &mut Page, name: &str) -> Result<()> {
 
 /// Opens each page on wide and narrow screens, in light and dark, and expects its text.
 async fn looks_well(browser: &Browser, node: SocketAddr, pages: &[(&str, &str)]) -> Result<()> {
+    let link = link(node);
     for (width, dark) in [(1440, false), (1440, true), (390, false), (390, true)] {
         let mut page = browser.page(width, 900, dark).await?;
         for (hash, text) in pages {
-            page.open(&format!("http://{node}/#/{hash}")).await?;
+            page.open(&format!("{link}/{hash}")).await?;
             page.expect(text).await?;
             fits(&mut page, hash).await?;
         }

@@ -29,5 +29,13 @@ async fn a_new_node_shows_subscriptions_and_refusals_of_an_old_one() -> Result<(
         String::from_utf8_lossy(&shown.stdout).contains("$share/g/jobs"),
         "{shown:?}"
     );
+    // The old node does not know names in hex.
+    for command in [
+        &["users", "add", "hall/anna", "--no-password"][..],
+        &["users", "remove", "hall/anna"],
+    ] {
+        let output = ctl(&cluster, 0, command)?;
+        ensure!(output.status.success(), "{output:?}");
+    }
     Ok(())
 }

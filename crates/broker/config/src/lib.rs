@@ -463,7 +463,8 @@ section! {
     /// open to everybody who reaches the address. Their only client data are the names of streams
     /// and groups, and the client ids of the groups' members. The API (`/api/v1`) and the dashboard
     /// (`/`) require a token. Without any token configured, they answer requests from this machine
-    /// only, and allow everything.
+    /// only. Once there are users or rules, these need the token in the file `API_TOKEN` of the data
+    /// directory.
     pub struct Admin {
         /// Address and port. Port 0: any free port, printed at start. If this key is not set and
         /// the default port is in use, the node takes the next free one up to 9199.

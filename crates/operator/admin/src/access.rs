@@ -1,5 +1,5 @@
 //! Access control of the API: by token or JWT, or, if none are configured, only from this machine
-//! and not through a proxy or from web pages of other hosts.
+//! and not through a proxy or from web pages of other hosts. `local_token` restricts that further.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tracing::{Instrument, Span, info_span};
 
 use crate::error::AdminError;
-use crate::node::NodeCell;
+use crate::node::{BeforeStart, Node, NodeCell};
 use crate::sign_in::SignIn;
 
 /// Minimum length of a token.
@@ -31,9 +31,12 @@ pub const TOKEN_BYTES_MIN: usize = 32;
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 /// Interval at which a long-running request is checked again, since its JWT expires.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which the body of a refused local request is read and discarded.
+const DISCARD_LIMIT: Duration = Duration::from_secs(10);
+/// The header that gives the local token to the caller who has added the first user or rule.
+const TOKEN_HEADER: &str = "flotilla-token";
 
-/// The configured tokens. If there are none, callers on this machine have full access, and all
-/// others have none.
+/// The configured tokens. If there are none, only callers on this machine can have access.
 #[derive(Clone, Default)]
 pub struct Access {
     /// Tokens for reading.
@@ -205,7 +208,7 @@ impl AccessWatch {
                 return;
             }
             let access = Arc::clone(&self.access.borrow_and_update());
-            let checked = access.check(self.peer, &self.headers).await;
+            let checked = access.check(self.peer, &self.headers, self.node.get()).await;
             let is_same =
                 |granted: Granted| granted.role >= Role::Read && granted.tenant == self.granted.tenant;
             if !checked.is_ok_and(is_same) || self.is_of_deleted_tenant() {
@@ -259,8 +262,14 @@ impl Access {
         bound.map(describe).collect()
     }
 
-    /// Determines the role of a request, or the reason for refusing it.
-    async fn check(&self, peer: Peer, headers: &HeaderMap) -> Result<Granted, AdminError> {
+    /// Determines the role of a request, or the reason for refusing it. `node` is `None` while the
+    /// node starts.
+    async fn check(
+        &self,
+        peer: Peer,
+        headers: &HeaderMap,
+        node: Option<&Arc<Node>>,
+    ) -> Result<Granted, AdminError> {
         if self.has_tokens() {
             return self.check_token(headers).await;
         }
@@ -271,6 +280,11 @@ impl Access {
                  (Helm: admin.tokens.existingSecret)"
             ))
         })?;
+        if let Some(node) = node
+            && let Some(token) = &node.local_token
+        {
+            token.check(node, bearer(headers))?;
+        }
         Ok(Granted::new(Role::Write, "loopback"))
     }
 
@@ -331,8 +345,20 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     let access = Arc::clone(&current.0.borrow());
-    let mut granted = match access.check(peer, request.headers()).await {
+    let started = node.get().cloned();
+    if started.is_none() {
+        request.extensions_mut().insert(BeforeStart);
+    }
+    let checked = access.check(peer, request.headers(), started.as_ref()).await;
+    let mut granted = match checked {
         Ok(granted) => granted,
+        Err(refused @ AdminError::Unauthorized(_)) if !access.has_tokens() => {
+            // Otherwise `ctl` would fail while it sends a large body, and never read the file's name.
+            let body = request.into_body().into_data_stream();
+            let _ =
+                tokio::time::timeout(DISCARD_LIMIT, body.all(|part| std::future::ready(part.is_ok()))).await;
+            return refused.into_response();
+        }
         Err(refused) => return refused.into_response(),
     };
     let changes = !matches!(*request.method(), Method::GET | Method::HEAD);
@@ -360,8 +386,25 @@ pub(crate) async fn guard(
             headers: request.headers().clone(),
         };
         request.extensions_mut().insert(watch);
+    } else if !access.has_tokens()
+        && let Some(node) = started
+    {
+        return run_local_change(&node, request, next).await;
     }
     next.run(request).instrument(span).await
+}
+
+/// Runs a local change. If that makes the local token necessary, the caller gets it, so that a
+/// dashboard goes on working. No earlier response has it, since every local user could read that.
+async fn run_local_change(node: &Node, request: Request, next: Next) -> Response {
+    let sent = bearer(request.headers()).map(str::to_owned);
+    let response = next.run(request).await;
+    if let Some(token) = &node.local_token
+        && let Err(AdminError::Unauthorized(_)) = token.check(node, sent.as_deref())
+    {
+        return ([(TOKEN_HEADER, token.secret.as_str())], response).into_response();
+    }
+    response
 }
 
 /// Middleware for `/metrics`, which names the streams of all tenants. Scrapers need no token. But
@@ -468,7 +511,7 @@ fn is_cross_site(headers: &HeaderMap) -> bool {
 }
 
 /// Compares in constant time, regardless of the position of the first difference.
-fn equal(a: &[u8], b: &[u8]) -> bool {
+pub(crate) fn equal(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).fold(0u8, |all, (a, b)| all | (a ^ b));
     std::hint::black_box(differing) == 0 && a.len() == b.len()
 }
@@ -495,7 +538,7 @@ mod tests {
             address: SocketAddr::new(peer.parse().unwrap(), 4711),
             is_proxied: false,
         };
-        let granted = access.check(peer, &headers(lines)).now_or_never().unwrap();
+        let granted = access.check(peer, &headers(lines), None).now_or_never().unwrap();
         granted
             .map(|granted| granted.role)
             .map_err(|error| error.into_response().status().as_u16())

@@ -13,6 +13,7 @@ mod health;
 mod history;
 mod http;
 mod last_known;
+mod local_token;
 mod member_metrics;
 mod node;
 mod openapi;
@@ -45,6 +46,7 @@ use tokio::time::MissedTickBehavior;
 
 pub use access::{Access, TOKEN_BYTES_MIN};
 pub use health::{Health, Probe};
+pub use local_token::LocalToken;
 use node::NodeCell;
 pub use node::{Node, Process, SharedBroker};
 pub use routes::document as openapi_document;
@@ -89,7 +91,7 @@ pub struct Admin {
 pub struct Tokens(access::CurrentAccess);
 
 impl Tokens {
-    /// Whether requests need a token.
+    /// Whether any token or an identity provider is configured.
     pub fn are_required(&self) -> bool {
         self.0.has_tokens()
     }
@@ -160,6 +162,10 @@ impl Admin {
             .merge(runbooks::routes(build.manual))
             .merge(dashboard::routes(Arc::clone(&node)))
             .layer(middleware::from_fn(tls::guard));
+        // A layer of the router itself would run after the route has been chosen.
+        let router = Router::new()
+            .fallback_service(router.with_state::<()>(()))
+            .layer(middleware::from_fn(routes::decode_hex_name));
         let service = router.into_make_service_with_connect_info::<connection::Caller>();
         let listener = connection::LimitedListener::new(listener, certificate.map(TlsCertificate::acceptor));
         let server = axum::serve(listener, service)

@@ -15,8 +15,8 @@ use cluster::proto::{ConsumerOffset, Publication, Stream};
 use cluster::{Cluster, LeaveState, NodeId};
 use futures_util::future::BoxFuture;
 
-use crate::BuildInfo;
 use crate::error::AdminError;
+use crate::{BuildInfo, LocalToken};
 
 /// The broker, shared by all handlers until the shutdown takes it out.
 #[derive(Clone)]
@@ -55,6 +55,8 @@ pub struct Node {
     pub process: Process,
     /// Version of the program.
     pub build: BuildInfo,
+    /// The token for requests from this machine. `None` if tokens were configured at the start.
+    pub local_token: Option<LocalToken>,
     /// The start of the process.
     pub started: Instant,
 }
@@ -83,15 +85,21 @@ pub struct Process {
     pub committed_offsets: Call<BoxFuture<'static, CommittedOffsets>>,
 }
 
+/// Marks a request that was admitted while the node was starting, so before its users were known.
+#[derive(Clone)]
+pub(crate) struct BeforeStart;
+
 /// Extractor for the node. Refuses the request while the node is starting.
 pub(crate) struct ThisNode(Arc<Node>);
 
 impl FromRequestParts<NodeCell> for ThisNode {
     type Rejection = AdminError;
 
-    async fn from_request_parts(_: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
-        let node = cell.get().map(|node| Self(Arc::clone(node)));
-        node.ok_or_else(|| AdminError::unavailable("the node is still starting"))
+    async fn from_request_parts(parts: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
+        match (cell.get(), parts.extensions.get::<BeforeStart>()) {
+            (Some(node), None) => Ok(Self(Arc::clone(node))),
+            _ => Err(AdminError::unavailable("the node is still starting")),
+        }
     }
 }
 

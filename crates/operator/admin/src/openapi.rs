@@ -7,7 +7,9 @@ use utoipa::openapi::{Components, OpenApi};
 const DESCRIPTION: &str = "Any node answers for the whole cluster, unless the description says \
     otherwise. `covers` shows how many shards could be read. Errors have an HTTP \
     status and one line of text. Without tokens in the configuration, only \
-    requests from the node's own machine are accepted, with full access.";
+    requests from the node's own machine are accepted. Once the cluster has users or rules, they need \
+    the token in the file `API_TOKEN` of the data directory. A name in a path can be written as \
+    `in-hex/` and its bytes in hex, which no proxy rewrites.";
 const TOKEN: &str = "A token from `admin.read_tokens` (only for GET), `admin.write_tokens`, or \
     `admin.publish_tokens` (only for publishing to its topics), or a JWT for `admin.jwt_audience`.";
 

@@ -32,8 +32,9 @@ pub(crate) mod warned;
 use std::sync::LazyLock;
 
 use api::Caller;
-use axum::extract::{DefaultBodyLimit, Path};
-use axum::http::{StatusCode, header};
+use axum::extract::{DefaultBodyLimit, Path, Request};
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router, routing};
 use utoipa::OpenApi;
@@ -100,8 +101,21 @@ async fn access(Extension(granted): Extension<Granted>) -> Json<Caller> {
     })
 }
 
+/// Middleware in front of the router. Routes, guards and the audit log see a name in one form only.
+pub(crate) async fn decode_hex_name(mut request: Request, next: Next) -> Response {
+    let target = request.uri().path_and_query();
+    let decoded = target.and_then(|target| api::without_hex_name(target.as_str()));
+    let Some(uri) = decoded.and_then(|target| target.parse::<Uri>().ok()) else {
+        return next.run(request).await;
+    };
+    *request.uri_mut() = uri;
+    let header = [(api::HEX_NAME_HEADER, HeaderValue::from_static("decoded"))];
+    (header, next.run(request).await).into_response()
+}
+
 /// Response for unknown paths of the API.
 pub(crate) async fn unknown() -> Response {
-    let advice = "see /api/v1/openapi.json. A slash in a name is written %2F, which a proxy must not decode";
+    let advice = "see /api/v1/openapi.json. A slash in a name is written %2F, which a proxy must not decode. \
+                  Through a proxy, write a name as in-hex/ and its bytes in hex";
     refusal(StatusCode::NOT_FOUND, &format!("{}: {advice}", api::UNKNOWN_PATH))
 }

@@ -97,6 +97,8 @@ pub struct Call<R = Untyped> {
     pub target: String,
     /// A JSON document.
     pub body: Option<String>,
+    /// The path with its name in hex, if a proxy could change the name.
+    hex_path: Option<String>,
     response: PhantomData<R>,
 }
 
@@ -107,6 +109,7 @@ impl<R> Call<R> {
             method: method.to_ascii_uppercase(),
             target: target.to_owned(),
             body: None,
+            hex_path: None,
             response: PhantomData,
         }
     }
@@ -118,8 +121,17 @@ impl<R> Call<R> {
         self
     }
 
+    /// The target with its name in hex. `None` if no proxy would change [`target`](Self::target).
+    pub fn hex_target(&self) -> Option<String> {
+        let query = self.target.find('?').map_or("", |start| &self.target[start..]);
+        Some(self.hex_path.clone()? + query)
+    }
+
     pub(crate) fn with_name<N: Serialize>(mut self, parameter: &str, name: N) -> Self {
-        self.target = self.target.replace(&format!("{{{parameter}}}"), &url_text(name));
+        let placeholder = format!("{{{parameter}}}");
+        let in_hex = json!(name).as_str().and_then(crate::hex_names::in_hex);
+        self.hex_path = in_hex.map(|name| self.target.replace(&placeholder, &name));
+        self.target = self.target.replace(&placeholder, &url_text(name));
         self
     }
 

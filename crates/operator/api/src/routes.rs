@@ -33,6 +33,12 @@ pub fn is_open_to_tenants(method: &str, path: &str) -> bool {
     })
 }
 
+/// Whether a route has a name right after this beginning of its path.
+pub(crate) fn has_name_after(beginning: &str) -> bool {
+    let beginning = format!("{beginning}/{{");
+    AUDIENCES.iter().any(|(_, path, _)| path.starts_with(&beginning))
+}
+
 calls::routes! {
     // The API itself
 
@@ -463,6 +469,8 @@ calls::routes! {
         => 200 [content((Vec<Object> = "application/json"), (String = "text/csv"))];
 
     /// Clears the cached answers of the login service, about logins and topics, on all nodes.
+    ///
+    /// The nodes then ask about the subscriptions and wills of connected clients, a few at a time.
     clear_auth_cache: delete "/api/v1/auth/cache", Operators => 204: "All nodes ask the service again.";
 
     // Tenants

@@ -98,6 +98,9 @@ pub(crate) enum CtlAbout {
         #[command(subcommand)]
         command: Option<ClusterCommand>,
     },
+    /// Print a link to the node's dashboard. It has the token from the node's file API_TOKEN, if
+    /// that is needed.
+    Dashboard,
     /// Name, version, state and listeners of the node.
     Node,
     /// Take the node out of service for maintenance: it reports not ready, hands its shard
@@ -152,7 +155,7 @@ pub(crate) enum CtlAbout {
     Bans(Noun<BanFlags, BansCommand>),
     /// Tenants with their usage and quotas. Suspends and deletes them.
     Tenants(Noun<TenantFlags, TenantsCommand>),
-    /// Clear the cached answers of the login service on all nodes.
+    /// Clear the cached answers of the login service, and check subscriptions and wills again.
     ClearAuthCache,
     /// Who makes the traffic? Ranks the publishers, topics and receivers of the last minutes.
     Top(TopFlags),

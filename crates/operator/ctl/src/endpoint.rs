@@ -127,6 +127,12 @@ impl Endpoint {
         }
     }
 
+    /// The port, if the host is this machine.
+    pub(super) fn loopback_port(&self) -> Option<u16> {
+        let is_loopback = self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        (is_loopback || self.host.eq_ignore_ascii_case("localhost")).then_some(self.port)
+    }
+
     pub(super) fn connect(&self) -> anyhow::Result<Box<dyn Stream>> {
         let mut socket = self.open_socket()?;
         socket.set_write_timeout(Some(CONNECT_LIMIT))?;

@@ -33,7 +33,7 @@ pub struct Request<'a> {
     pub(crate) path: &'a str,
     pub(crate) token: Option<&'a str>,
     /// A JSON document.
-    pub(crate) body: Option<String>,
+    pub(crate) body: Option<&'a str>,
 }
 
 /// The response to a request.
@@ -43,6 +43,8 @@ pub struct Answer {
     pub status: u16,
     /// The body.
     pub body: String,
+    /// The node has understood a name in hex.
+    pub(crate) is_name_decoded: bool,
 }
 
 impl<'a> Request<'a> {
@@ -74,7 +76,7 @@ impl<'a> Request<'a> {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let agent = connection::agent(self.endpoint.connect()?);
-        let response = match &self.body {
+        let response = match self.body {
             Some(body) => agent.run(request.header("content-type", "application/json").body(body)?),
             // `()` would be sent as a chunked body, which some proxies refuse.
             None if matches!(self.method, "POST" | "PUT") => agent.run(request.body("")?),
@@ -137,6 +139,7 @@ pub(crate) fn follow(
     Ok(Answer {
         status: 200,
         body: String::new(),
+        is_name_decoded: false,
     })
 }
 
@@ -186,6 +189,7 @@ pub(crate) fn read_body(mut response: Response<Body>) -> anyhow::Result<Answer> 
     Ok(Answer {
         status: response.status().as_u16(),
         body: String::from_utf8(body).context("the response is not UTF-8 text")?,
+        is_name_decoded: response.headers().contains_key(api::HEX_NAME_HEADER),
     })
 }
 

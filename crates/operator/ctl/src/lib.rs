@@ -26,6 +26,7 @@ mod integrations;
 pub mod kubernetes;
 mod leave;
 mod list;
+mod local_token;
 mod login_time;
 mod migration;
 mod node;
@@ -55,6 +56,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::marker::PhantomData;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use access::secret_text::{secret_mistake, split_name};
 use anyhow::{Context, bail};
@@ -110,6 +112,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Cluster { command } => {
             cluster::run(&ctl, command.as_ref().unwrap_or(&ClusterCommand::Status))
         }
+        CtlAbout::Dashboard => node::dashboard(&ctl),
         CtlAbout::Node => node::show(&ctl),
         CtlAbout::Drain { rate, wait, within } => drain::run(&ctl, *rate, wait.then_some(*within)),
         CtlAbout::Rebalance { rate, progress } => {
@@ -170,8 +173,13 @@ struct Ctl<'a> {
     token: Option<String>,
     /// The file that the token was read from.
     token_file: Option<&'a Path>,
+    /// The token from the node's data directory, once the node has asked for it.
+    local_token: Mutex<Option<String>>,
     endpoint: Endpoint,
 }
+
+/// Sends a request, and reads its response in one of two ways.
+type Sender<'a> = &'a mut dyn FnMut(&Request<'_>) -> anyhow::Result<http::Answer>;
 
 impl<'a> Ctl<'a> {
     fn new(arguments: &'a CtlArguments) -> anyhow::Result<Self> {
@@ -188,6 +196,7 @@ impl<'a> Ctl<'a> {
             arguments,
             token,
             token_file,
+            local_token: Mutex::default(),
             endpoint: Endpoint::new(&arguments.admin, &arguments.tls)?,
         })
     }
@@ -196,25 +205,60 @@ impl<'a> Ctl<'a> {
         self.arguments.output == Output::Json
     }
 
-    fn request<'r, R>(&'r self, call: &'r mut Call<R>) -> Request<'r> {
-        Request {
-            endpoint: &self.endpoint,
-            method: &call.method,
-            path: &call.target,
-            token: self.token.as_deref(),
-            body: call.body.take(),
-        }
+    fn local_token(&self) -> MutexGuard<'_, Option<String>> {
+        self.local_token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a request. Returns the response with any status.
-    fn answer<R>(&self, mut call: Call<R>) -> anyhow::Result<http::Answer> {
-        http::ask(&self.request(&mut call)).map(|answer| self.explain_token(answer))
+    fn answer<R>(&self, call: Call<R>) -> anyhow::Result<http::Answer> {
+        self.exchange(call, &mut http::ask)
     }
 
     /// Sends a request, and passes each line of the response to `show` as it arrives.
-    fn follow(&self, mut call: Call, show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let answer = http::follow(&self.request(&mut call), show)?;
-        success_body(self.explain_token(answer)).map(drop)
+    fn follow(&self, call: Call, mut show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let answer = self.exchange(call, &mut |request| http::follow(request, &mut show))?;
+        success_body(answer).map(drop)
+    }
+
+    /// Sends a request with its name in a form that no proxy rewrites, if the node knows that form.
+    fn exchange<R>(&self, mut call: Call<R>, send: Sender<'_>) -> anyhow::Result<http::Answer> {
+        let body = call.body.take();
+        let request = |path| Request {
+            method: &call.method,
+            body: body.as_deref(),
+            ..Request::get(&self.endpoint, path)
+        };
+        let hex_target = call.hex_target();
+        if let Some(target) = &hex_target {
+            let answer = self.send_with_token(&request(target), send)?;
+            // A node of 0.7.0 refuses the unknown path: to a tenant with 403, in an outage with 503.
+            if answer.is_name_decoded || !matches!(answer.status, 403 | 404 | 503) {
+                return Ok(answer);
+            }
+        }
+        self.send_with_token(&request(&call.target), send)
+    }
+
+    /// Sends a request. Repeats it if the node asks for its local token, which a restart changes.
+    fn send_with_token(&self, request: &Request<'_>, send: Sender<'_>) -> anyhow::Result<http::Answer> {
+        let known = self.local_token().clone();
+        let token = known.as_deref().or(self.token.as_deref());
+        let answer = send(&Request { token, ..*request })?;
+        let reason = answer.body.trim_end();
+        let (401, Some(file)) = (answer.status, reason.strip_prefix(api::LOCAL_TOKEN_NEEDED)) else {
+            return Ok(self.explain_token(answer));
+        };
+        match local_token::read(file, &self.endpoint) {
+            Ok(found) => {
+                *self.local_token() = Some(found.clone());
+                let token = Some(found.as_str());
+                send(&Request { token, ..*request })
+            }
+            Err(error) => {
+                let body = format!("{reason}: {error:#}");
+                Ok(http::Answer { body, ..answer })
+            }
+        }
     }
 
     /// Replaces the node's message about a missing or wrong token by one that names the flags.

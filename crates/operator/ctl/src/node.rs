@@ -33,6 +33,15 @@ pub(super) fn show(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+pub(super) fn dashboard(ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
+    // The request finds the local token, if the node needs it.
+    ctl.send(routes::access())?;
+    let fragment = ctl.local_token().as_ref().map(|token| format!("#token={token}"));
+    let url = format!("{}/{}", ctl.endpoint, fragment.unwrap_or_default());
+    ctl.print(&json!({ "url": url }), &format!("{url}\n"))
+        .map(success)
+}
+
 /// Leaving the cluster takes precedence over the drain that is part of it.
 pub(super) fn state_name(node: &NodeView) -> String {
     match node.membership {

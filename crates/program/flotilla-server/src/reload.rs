@@ -224,8 +224,8 @@ impl Reloader {
         let definitions = definitions?;
         if self.tokens.are_required() && !access.has_tokens() {
             return Err(
-                "removing the last API token requires a restart: without tokens, everybody on this \
-                 machine has full access"
+                "removing the last API token requires a restart: without tokens, only this machine \
+                 can use the API, and it may need no token"
                     .to_owned(),
             );
         }

@@ -15,7 +15,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin::{Admin, BuildInfo, Health, Node, Process, SharedBroker, TlsCertificate};
+use admin::{Admin, BuildInfo, Health, LocalToken, Node, Process, SharedBroker, TlsCertificate};
 use anyhow::{Context, anyhow};
 use api::ListenerView;
 use broker::config::Config;
@@ -184,12 +184,15 @@ async fn serve(
     ));
     tokio::spawn(Arc::clone(&reloader).watch(config.node.watch_files.get()));
     confirm_streams(&config, &broker, &reloader, &integrations);
+    let local_token = (!admin.tokens().are_required()).then(|| LocalToken::create(&config));
+    report.link_with(local_token.as_ref());
     admin.serve(Node {
         broker: broker.clone(),
         config,
         listeners,
         process: process(&log, &reloader, &integrations),
         build,
+        local_token,
         started,
     });
     report.finish(broker.clone());

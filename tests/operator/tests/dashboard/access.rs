@@ -63,6 +63,34 @@ async fn users_are_added_after_a_warning_then_grouped_changed_and_deleted() -> R
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn the_tab_that_adds_the_first_user_goes_on_and_another_needs_the_link() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::alone())?);
+    let address = format!("http://{}/#/users", broker.admin_addr());
+    let mut first = browser.page(1440, 900, false).await?;
+    first.open(&address).await?;
+    first.click("Add user").await?;
+    // A browser resolves this name if it is in a path.
+    first.fill("name", "..").await?;
+    first.fill("password", "first secret").await?;
+    first.tick("consent").await?;
+    first.submit("Add user").await?;
+    first.click("Edit ..").await?;
+    first.fill("password", "second secret").await?;
+    first.submit("Save").await?;
+    assert!(accepts(&broker, "..", "second secret").await);
+
+    let mut second = browser.page(1440, 900, false).await?;
+    second.open(&address).await?;
+    second.expect("API_TOKEN").await?;
+    let link = harness::ctl(broker.admin_addr(), "dashboard", "")?;
+    second.open(link.trim()).await?;
+    second.expect("full access").await?;
+    assert_eq!(second.eval("location.href.includes('token')").await?, false);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
 async fn users_are_imported_paged_searched_and_exported() -> Result<()> {
     let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
     let mut page = open(&browser, broker.admin_addr(), "users").await?;

@@ -7,6 +7,7 @@ const KEY = 'flotilla.token';
 const TIMEOUT_MS = 20_000;
 /// Timeout of imports and exports. Hashing many passwords takes minutes.
 const TRANSFER_TIMEOUT_MS = 30 * 60_000;
+let changesDone = Promise.resolve();
 
 export class Refused extends Error {
   constructor(status, text) {
@@ -30,8 +31,15 @@ export function queryString(query) {
   return given.length ? `?${new URLSearchParams(given)}` : '';
 }
 
-/** @type {(path: string, options: RequestInit & {query?, headers?: Record<string, string>}) => Promise<Response>} */
-async function request(path, { query = {}, headers = {}, ...options }) {
+/// Formats a name as a part of a path. Proxies and browsers would rewrite `%2F`, `.` and `..`.
+export function pathName(name) {
+  if (/^\w[\w.-]*$/.test(name)) return name;
+  return `in-hex/${Array.from(new TextEncoder().encode(name), (byte) => byte.toString(16).padStart(2, '0')).join('')}`;
+}
+
+/** @typedef {RequestInit & {query?, headers?: Record<string, string>}} Options */
+/** @type {(path: string, options: Options) => Promise<Response>} */
+async function send(path, { query = {}, headers = {}, ...options }) {
   if (token()) headers.Authorization = `Bearer ${token()}`;
   // oauth2-proxy then answers an ended session with 401, instead of redirecting to the sign-in.
   headers.Accept = 'application/json, */*';
@@ -44,8 +52,25 @@ async function request(path, { query = {}, headers = {}, ...options }) {
   }).catch((error) => {
     throw error.name === 'AbortError' ? error : new Error('The node does not respond.');
   });
+  // The response to adding the first user or rule has the token that is needed from then on.
+  if (response.headers.has('flotilla-token')) setToken(response.headers.get('flotilla-token'));
+  return response;
+}
+
+/** @type {(path: string, options: Options) => Promise<Response>} */
+async function request(path, options) {
+  const isChange = (options.method ?? 'GET') !== 'GET';
+  const sent = token();
+  const pending = send(path, options);
+  if (isChange) changesDone = Promise.allSettled([changesDone, pending]).then(() => undefined);
+  const response = await pending;
+  if (response.status === 401) {
+    // This refusal may have overtaken the response with the token.
+    await changesDone;
+    if (token() !== sent) return request(path, options);
+  }
   // The frame shows the warning of a read, which is the same for all.
-  if ((options.method ?? 'GET') !== 'GET') showWarnings(response);
+  if (isChange) showWarnings(response);
   if (response.ok) return response;
   throw new Refused(response.status, (await response.text()).trim() || `status ${response.status}`);
 }

@@ -87,8 +87,8 @@ function login(reason) {
     open();
   };
   const text =
-    'This node requires an API token from its configuration: `admin.read_tokens` for reading, ' +
-    '`admin.write_tokens` for reading and changing. The token is only stored in this tab.';
+    'This node requires an API token: one of `admin.read_tokens` or `admin.write_tokens`. If it has none, ' +
+    'open the link that `flotilla ctl dashboard` prints. The token is only stored in this tab.';
   show(
     app,
     h(
@@ -222,5 +222,16 @@ function route() {
   window.scrollTo(0, 0);
 }
 
-window.addEventListener('hashchange', route);
+/// Moves the token of a link from the address to the tab's storage. Returns whether it is new.
+function takeToken() {
+  const [, given, page] = location.hash.match(/^#token=([\w-]+)(.*)/) ?? [];
+  if (!given) return false;
+  history.replaceState(null, '', `#${page}`);
+  const isNew = given !== token();
+  setToken(given);
+  return isNew;
+}
+
+window.addEventListener('hashchange', () => (takeToken() ? open() : route()));
+takeToken();
 open();

@@ -1,6 +1,6 @@
 // Page of one client: session, connection, story, subscriptions, queued messages and refusals.
 
-import { ask, newestOnly } from './api.js';
+import { ask, newestOnly, pathName } from './api.js';
 import { addBan, liftBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
@@ -39,7 +39,7 @@ const QUEUE_COLUMNS = [
 ];
 
 export function clientPage(page, id) {
-  const path = `clients/${encodeURIComponent(id)}`;
+  const path = `clients/${pathName(id)}`;
   const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
   /** @type {any[]} */
   const sections = Array.from({ length: 5 }, () => h('div', { class: 'optional' }));

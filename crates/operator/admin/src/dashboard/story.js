@@ -1,6 +1,6 @@
 // The story of a client: its last connections, and its dead letters.
 
-import { ask } from './api.js';
+import { ask, pathName } from './api.js';
 import { h, update } from './dom.js';
 import { dateAndTime, exactTime, reasonCode, span } from './format.js';
 import { body, card, hint, link, mono, table } from './widgets.js';
@@ -23,7 +23,7 @@ export function storyCards(id) {
   async function load(state) {
     if (state === askedFor && Date.now() - askedAt < INTERVAL_MS) return;
     [askedAt, askedFor] = [Date.now(), state];
-    const story = await ask(`clients/${encodeURIComponent(id)}/story`).catch(() => null);
+    const story = await ask(`clients/${pathName(id)}/story`).catch(() => null);
     if (story) update(element, connectionCard(story), deadLetterCard(story, id));
   }
   return { element, load };

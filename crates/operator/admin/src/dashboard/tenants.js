@@ -1,6 +1,6 @@
 // Page of tenants: their usage beside their quotas. Suspends, resumes and deletes them.
 
-import { ask } from './api.js';
+import { ask, pathName } from './api.js';
 import { dialog } from './dialog.js';
 import { h } from './dom.js';
 import { bytes, counted, dateAndTime, whole } from './format.js';
@@ -79,7 +79,7 @@ function details({ name, suspension, quotas, ...usage }) {
 }
 
 function pathOf(name, part) {
-  return `tenants/${encodeURIComponent(name)}/${part}`;
+  return `tenants/${pathName(name)}/${part}`;
 }
 
 function suspend({ name }) {

@@ -1,6 +1,6 @@
 // Page of the users that are stored in the cluster: list, add, change, delete, import and export.
 
-import { ask, queryString } from './api.js';
+import { ask, pathName, queryString } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
 import { h, show } from './dom.js';
 import { counted } from './format.js';
@@ -78,7 +78,7 @@ export function users(page, query) {
 }
 
 export function userPath(name) {
-  return `users/${encodeURIComponent(name)}`;
+  return `users/${pathName(name)}`;
 }
 
 function groupChip(group) {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use access_lists::rule_warnings::{self, RuleHazards};
-use admin::{Admin, BuildInfo, SharedBroker};
+use admin::{Admin, BuildInfo, LocalToken, SharedBroker};
 use broker::Broker;
 use broker::config::{Config, LogFormat};
 use tracing::{Level, debug, enabled, info, warn};
@@ -99,6 +99,15 @@ impl StartReport {
                 listener.bind = *address;
                 announce(name, listener.protocol.as_str(), *address);
             }
+        }
+    }
+
+    /// Adds the token to the dashboard's link, but only on a terminal: others can read a log.
+    pub(super) fn link_with(&mut self, token: Option<&LocalToken>) {
+        if let Some(token) = token
+            && io::stdout().is_terminal()
+        {
+            self.screen.link_fragment = format!("#token={}", token.secret);
         }
     }
 

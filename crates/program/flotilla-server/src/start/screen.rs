@@ -24,6 +24,8 @@ pub(super) struct Screen {
     pub(super) is_data_new: bool,
     pub(super) has_admin_moved: bool,
     pub(super) has_tokens: bool,
+    /// The end of the dashboard's link, with the local token.
+    pub(super) link_fragment: String,
 }
 
 impl Screen {
@@ -36,7 +38,8 @@ impl Screen {
             .iter()
             .map(|listener| url(listener, &listener.bind.to_string()))
             .collect();
-        let mut rows = vec![("MQTT", urls.join("  ")), ("Dashboard", self.dashboard())];
+        let link = self.dashboard() + &self.link_fragment;
+        let mut rows = vec![("MQTT", urls.join("  ")), ("Dashboard", link)];
         if self.has_admin_moved {
             let port = default_admin.port();
             let admin = self.admin();
@@ -314,7 +317,7 @@ mod tests {
                 false,
                 "ctl --token-file 'a b' users add",
             ),
-            ("", true, "set auth.client_ids = \"first-user\""),
+            ("auth.client_ids = 'any'", true, "Sessions unprotected"),
             ("cluster.listen = '0.0.0.0:7883'", false, "Anybody can join"),
         ] {
             let text = steps(configuration, has_users, false);
@@ -325,8 +328,7 @@ mod tests {
     #[test]
     fn secured_node_lists_no_gaps() {
         let text = steps(
-            "listeners = [{ protocol = 'tls', bind = '0.0.0.0:1' }]\nadmin.write_token_file = 't'\n\
-             auth.client_ids = 'first-user'",
+            "listeners = [{ protocol = 'tls', bind = '0.0.0.0:1' }]\nadmin.write_token_file = 't'",
             true,
             true,
         );

@@ -4,7 +4,7 @@
 use broker::config::{AuthMethod, ClientCertificate, ClientIds, Config, Listener, ProxyProtocol};
 use tracing::warn;
 
-const BIND_SESSIONS: &str = "set auth.client_ids = \"first-user\"";
+const BIND_SESSIONS: &str = "remove auth.client_ids = \"any\"";
 
 /// Whether the cluster has users and rules of its own. Known once the node is ready.
 #[derive(Debug, Clone, Copy, Default)]
@@ -203,11 +203,6 @@ fn node_gaps(config: &Config, has_tokens: bool) -> impl Iterator<Item = Security
             config.auth.accepts_any_audience(),
             "Tokens of other applications work",
             "set auth.jwt_audience",
-        ),
-        (
-            !has_tokens,
-            "Local users are admins",
-            "set admin.write_token_file",
         ),
         (
             is_exposed,
