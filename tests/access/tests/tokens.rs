@@ -35,14 +35,15 @@ pub(crate) fn signed(header: &str, claims: &str, secret: &str) -> String {
     format!("{message}.{}", part(tag.as_ref()))
 }
 
+pub(crate) fn now_s() -> u64 {
+    #[allow(clippy::disallowed_methods, reason = "the system clock is after 1970")]
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    now.as_secs()
+}
+
 /// A token with these claims that is valid for this many seconds.
 pub(crate) fn token(claims: &str, seconds: u64) -> String {
-    #[allow(clippy::disallowed_methods, reason = "the system clock is after 1970")]
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
-    let claims = format!("{{{claims},\"exp\":{}}}", now + seconds);
+    let claims = format!("{{{claims},\"exp\":{}}}", now_s() + seconds);
     signed(r#"{"alg":"HS256"}"#, &claims, SECRET)
 }
 
@@ -113,7 +114,6 @@ async fn a_connection_ends_when_its_token_expires() -> Result<()> {
 async fn the_reason_for_a_refused_token_reaches_operators_only() -> Result<()> {
     let config = CONFIG.replace("[access]", "jwt_audience = 'mqtt'\n[access]");
     let world = world(&[("key", SECRET), ("rules", RULES)], &config)?;
-    ensure!(!world.broker.log().contains("jwt_audience is not set"));
     let expired = signed(r#"{"alg":"HS256"}"#, r#"{"sub":"anna","exp":1000}"#, SECRET);
     let restricted = r#""sub":"anna","aud":"mqtt","acl":{"read":["a"]}"#;
     for (token, reason) in [
@@ -137,9 +137,25 @@ async fn the_reason_for_a_refused_token_reaches_operators_only() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_token_for_another_application_logs_in_only_if_any_audience_is_accepted() -> Result<()> {
+    const WARNING: &str = "tokens that the issuer made for other applications";
+    let for_canteen = token(r#""sub":"anna","aud":"canteen""#, 3600);
+    let options = ConnectOptions::v5("c").credentials("anna", for_canteen.as_bytes());
+    let closed = tokens()?;
+    ensure!(closed.refusal(options.clone()).await? == ReasonCode::BadUserNameOrPassword);
+    closed.refused_for("set auth.jwt_audience").await?;
+    ensure!(!closed.broker.log().contains(WARNING));
+
+    let config = CONFIG.replace("[access]", "jwt_audience = '*'\n[access]");
+    let open = world(&[("key", SECRET), ("rules", RULES)], &config)?;
+    ensure!(open.connack(options).await?.reason_code == ReasonCode::Success);
+    ensure!(open.broker.log().contains(WARNING));
+    Ok(())
+}
+
+#[tokio::test]
 async fn an_acl_claim_precedes_the_rules_for_all_that_a_client_does() -> Result<()> {
     let world = tokens()?;
-    ensure!(world.broker.log().contains("jwt_audience is not set"));
     let with_acl = |entries: &str| token(&format!(r#""sub":"anna","acl":[{entries}]"#), 3600);
     let reader = with_acl(r#"{"permission":"allow","action":"subscribe","topic":"own/#","qos":[0]}"#);
     let writer = with_acl(

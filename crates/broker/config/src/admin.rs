@@ -129,8 +129,8 @@ impl Admin {
                 "is not the name of a header: write it without a colon, such as \"Cf-Access-Jwt-Assertion\"",
             );
         }
-        if audience.is_none() {
-            let message = "is missing: set it to the `aud` of the JWTs for the API, such as the client id of your proxy";
+        if audience.is_none_or(|audience| audience == access::jwt::ANY_AUDIENCE) {
+            let message = "is missing or \"*\": set it to the `aud` of the JWTs for the API, such as the client id of your proxy";
             report("admin.jwt_audience", message);
         } else if audience == clients.jwt_audience.as_ref() {
             let message = "is the same as `auth.jwt_audience`, so that tokens of devices would pass: give the API an \
@@ -213,6 +213,23 @@ mod tests {
         assert_eq!(admin.risks().len(), 1);
         (admin.cert, admin.read_token_file) = (None, None);
         assert_eq!(admin.risks().len(), 1);
+    }
+
+    #[test]
+    fn the_api_never_accepts_any_audience() {
+        for (audience, is_refused) in [("*", true), ("admin", false)] {
+            let admin = Admin {
+                jwt_keys: vec!["keys.pem".into()],
+                jwt_audience: Some(audience.to_owned()),
+                ..Admin::default()
+            };
+            let mut problems = Vec::new();
+            admin.check_jwt(&Auth::default(), &mut problems);
+            let is_named = problems
+                .iter()
+                .any(|problem| problem.path == "admin.jwt_audience");
+            assert_eq!(is_named, is_refused, "{audience}");
+        }
     }
 
     #[test]

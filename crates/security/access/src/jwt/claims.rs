@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Map, Value};
 
-use super::{TokenError, TokenPolicy, ValidToken};
+use super::{ANY_AUDIENCE, TokenError, TokenPolicy, ValidToken};
 
 /// Maximum total size of the names and values of a client's claims. Nested claims repeat the names
 /// of their parents.
@@ -29,14 +29,16 @@ pub(super) fn check(
     if date(claims, "nbf")?.is_some_and(|begin| now.saturating_add(policy.leeway_seconds) < begin) {
         return Err(TokenError::NotYet);
     }
-    let names = |claim: &str, wanted: &Option<String>| {
-        let is_named = |name: &String| texts(claims.get(claim)).contains(name);
-        wanted.as_ref().is_none_or(is_named)
-    };
-    if !names("iss", &policy.issuer) {
+    let names = |claim: &str, wanted: &str| texts(claims.get(claim)).iter().any(|text| text == wanted);
+    if policy.issuer.as_ref().is_some_and(|issuer| !names("iss", issuer)) {
         return Err(TokenError::Issuer);
     }
-    if !names("aud", &policy.audience) {
+    let is_for_broker = match policy.audience.as_deref() {
+        Some(audience) => audience == ANY_AUDIENCE || names("aud", audience),
+        // A recipient that `aud` does not name must refuse the token. (RFC 7519 section 4.1.3)
+        None => claims.get("aud").is_none_or(Value::is_null),
+    };
+    if !is_for_broker {
         return Err(TokenError::Audience);
     }
     let user = match find(claims, &policy.user_claim) {

@@ -22,6 +22,9 @@ pub use keys::{KeySet, KeysError};
 /// Maximum length of a token in bytes.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 
+/// The audience that accepts tokens with any `aud`, or with none.
+pub const ANY_AUDIENCE: &str = "*";
+
 /// Signature algorithms. The algorithm `none` is not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Algorithm {
@@ -86,7 +89,8 @@ pub struct TokenPolicy {
     pub leeway_seconds: u64,
     /// Required value of `iss`.
     pub issuer: Option<String>,
-    /// Required value of `aud`, which may also be a list that contains it.
+    /// Required value of `aud`, which may also be a list that contains it. `None` accepts only
+    /// tokens without `aud`, and [`ANY_AUDIENCE`] all.
     pub audience: Option<String>,
     /// Name or path of the claim with the user name.
     pub user_claim: String,

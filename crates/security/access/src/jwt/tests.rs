@@ -331,6 +331,34 @@ fn issuer_and_audience_are_checked_if_configured() {
 }
 
 #[test]
+fn a_token_with_an_audience_needs_a_policy_that_accepts_it() {
+    for (aud, accepting) in [
+        (None, &[None, Some("*")][..]),
+        (Some(json!(null)), &[None, Some("*")]),
+        (Some(json!("mqtt")), &[Some("mqtt"), Some("*")]),
+        (Some(json!("canteen")), &[Some("*")]),
+        (Some(json!(["canteen"])), &[Some("*")]),
+        (Some(json!("*")), &[Some("*")]),
+        (Some(json!([])), &[Some("*")]),
+        (Some(json!({"name": "mqtt"})), &[Some("*")]),
+    ] {
+        let mut claims = json!({"sub": "a", "exp": NOW + 9});
+        if let Some(aud) = aud {
+            claims["aud"] = aud;
+        }
+        for audience in [None, Some("mqtt"), Some("*")] {
+            let policy = TokenPolicy {
+                audience: audience.map(str::to_owned),
+                ..policy()
+            };
+            let result = verify(&hs256(&claims), &policy, &secret_keys(), NOW);
+            let expected = (!accepting.contains(&audience)).then_some(TokenError::Audience);
+            assert_eq!(result.err(), expected, "{claims} for {audience:?}");
+        }
+    }
+}
+
+#[test]
 fn the_token_does_not_choose_its_algorithm() {
     let claims = json!({"sub": "a", "exp": NOW + 9});
     let no_sign = |_: &[u8]| Vec::new();

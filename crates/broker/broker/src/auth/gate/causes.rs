@@ -32,7 +32,7 @@ pub(super) fn token(error: TokenError) -> DenialCause {
             "set auth.jwt_user_claim to a claim that has the user name as a string or a whole number"
         }
         TokenError::Issuer => "compare the token's `iss` with auth.jwt_issuer, including a final slash",
-        TokenError::Audience => "compare the token's `aud` with auth.jwt_audience",
+        TokenError::Audience => "set auth.jwt_audience to the `aud` of the tokens for this broker",
         TokenError::TooLarge => "let the issuer leave out claims",
     };
     cause(&error.to_string(), advice)
