@@ -7,6 +7,7 @@ mod mock;
 mod renewed_tokens;
 mod topics;
 mod vernemq;
+mod withdrawn;
 
 use std::sync::Arc;
 
@@ -153,10 +154,11 @@ async fn an_https_service_authenticates_clients_and_supplies_groups_and_claims()
 #[tokio::test]
 async fn tokens_are_verified_with_published_keys() -> Result<()> {
     let world = with_service(
-        "[auth]\njwt_keys_url = 'https://localhost:PORT/keys'\njwt_keys_ca = 'FILES/cert.pem'\njwt_algorithms = ['HS256']\n",
+        "[auth]\njwt_keys_url = 'https://localhost:PORT/keys'\njwt_keys_ca = 'FILES/cert.pem'\njwt_algorithms = ['HS256']\n\
+         jwt_audience = 'mqtt'\n",
     )
     .await?;
-    let claims = r#"{"sub":"anna","exp":99999999999}"#;
+    let claims = r#"{"sub":"anna","aud":"mqtt","exp":99999999999}"#;
     let good = signed(r#"{"alg":"HS256","kid":"one"}"#, claims, SECRET);
     world.client(("", &good), ConnectOptions::v5("c-1")).await?;
     let unknown = signed(r#"{"alg":"HS256","kid":"two"}"#, claims, SECRET);

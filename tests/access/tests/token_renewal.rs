@@ -1,11 +1,11 @@
 //! Tokens as the data of an MQTT 5.0 authentication method, at CONNECT and later.
 
 use anyhow::{Result, bail, ensure};
-use harness::{Client, ConnectOptions, Message};
+use harness::{Client, ConnectOptions, Message, ctl};
 use mqtt_codec::{Auth, Packet, ReasonCode};
 
 use crate::common::*;
-use crate::tokens::{SECRET, signed, token};
+use crate::tokens::{SECRET, now_s, signed, token};
 
 pub(crate) const METHOD: &str = "OAUTH2-JWT";
 const ANNA_CLAIMS: &str = r#""sub":"anna","site":7"#;
@@ -38,7 +38,7 @@ async fn logged_in(world: &World, client_id: &str, seconds: u64) -> Result<Clien
     Client::connect(world.broker.mqtt_addr(), options).await
 }
 
-async fn send_token(client: &mut Client, token: String) -> Result<()> {
+pub(crate) async fn send_token(client: &mut Client, token: String) -> Result<()> {
     let auth = Auth {
         reason_code: ReasonCode::ReAuthenticate,
         method: Some(METHOD.into()),
@@ -130,5 +130,25 @@ async fn a_forged_token_or_that_of_another_user_ends_the_connection() -> Result<
         send_token(&mut client, wrong).await?;
         client.expect_disconnect(ReasonCode::NotAuthorized).await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_token_that_the_deletion_of_its_tenant_has_revoked_renews_nothing() -> Result<()> {
+    let config =
+        "[auth]\njwt_keys = ['FILES/key']\njwt_algorithms = ['HS256']\n[tenants]\nfrom = ['claim']\n";
+    let world = world_alone(&[("key", SECRET)], config)?;
+    let issued_at = |iat: u64| token(&format!(r#""sub":"anna","tenant":"acme","iat":{iat}"#), 3600);
+    let revoked = issued_at(now_s() - 60);
+    let first = Client::connect(world.broker.mqtt_addr(), with_token("c", METHOD, &revoked)).await?;
+    first.disconnect().await?;
+    ctl(world.broker.admin_addr(), "tenants delete acme --yes", "")?;
+    ctl(world.broker.admin_addr(), "tenants resume acme", "")?;
+
+    let valid = issued_at(now_s() + 10);
+    let mut client = Client::connect(world.broker.mqtt_addr(), with_token("c", METHOD, &valid)).await?;
+    renew(&mut client, valid).await?;
+    send_token(&mut client, revoked).await?;
+    client.expect_disconnect(ReasonCode::NotAuthorized).await?;
     Ok(())
 }

@@ -37,6 +37,9 @@ pub(crate) struct ClientAccess {
     pub(crate) judges_each: bool,
     /// The cached answers of the login service, allocated at the first question about a topic.
     pub(crate) grants: Option<Box<ServiceGrants>>,
+    /// The generation of the node's cache when the login service was last asked about the will and
+    /// the subscriptions.
+    pub(crate) cache_generation: u32,
 }
 
 words! {
@@ -68,6 +71,16 @@ impl ClientAccess {
             accepts_wide: wide_subscriptions == WideSubscriptions::Filter,
             judges_each: false,
             grants: None,
+            cache_generation: 0,
+        }
+    }
+
+    /// Takes the permissions that the login has now, and forgets the decisions on messages.
+    pub(crate) fn renew(&mut self, authenticator: &dyn Authenticator) {
+        self.permissions = authenticator.permissions(&self.login.principal).map(Arc::new);
+        self.judges_each = false;
+        if let Some(grants) = &mut self.grants {
+            grants.forget_published();
         }
     }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Priority;
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use mqtt_codec::{Publication, QoS};
-use mqtt_topic::SubscriptionFilter;
+use mqtt_codec::{Publication, QoS, Will};
+use mqtt_topic::{SubscriptionFilter, TopicName};
 use tokio::time::{Instant, sleep_until};
 
 use crate::auth::client_access::ClientAccess;
@@ -25,6 +26,56 @@ const DOUBT_MIN: Duration = Duration::from_secs(5);
 
 /// A filter without the tenant's prefix, and its QoS.
 pub(super) type Wanted = (SubscriptionFilter, u8);
+
+/// A will as its client wrote it, as far as the client's rights depend on it.
+pub(super) struct OwnWill {
+    pub(super) topic: TopicName,
+    qos: QoS,
+    retain: bool,
+    /// Empty unless the login service decides on messages.
+    payload: Box<[u8]>,
+}
+
+impl OwnWill {
+    /// Makes copies, which do not pin the CONNECT.
+    pub(super) fn new(node: &Node, will: &Will) -> Self {
+        let asks_service = node.config.auth.http.publish_url.is_some();
+        let payload = asks_service.then(|| Box::from(&will.publication.payload()[..]));
+        Self {
+            topic: will.publication.topic().compact(),
+            qos: will.qos,
+            retain: will.retain,
+            payload: payload.unwrap_or_default(),
+        }
+    }
+
+    /// The decision of the rules, or else of the service. `None` if the service has failed.
+    pub(super) fn is_allowed(
+        &self,
+        node: &Node,
+        access: &ClientAccess,
+        origin: &Origin,
+        priority: Priority,
+    ) -> impl Future<Output = Option<bool>> + use<> {
+        // At this time, all decisions that the connection has cached are expired.
+        let by_rules = access.may_publish_as(&self.topic, self.qos, self.retain, u64::MAX);
+        let decided = by_rules.ok_or_else(|| {
+            node.authenticator.ask_about_topic(Question {
+                topic: self.topic.as_str().to_owned(),
+                qos: self.qos as u8,
+                retain: self.retain,
+                payload: Bytes::copy_from_slice(&self.payload),
+                ..question_of(QuestionKind::Publish, access, origin, priority)
+            })
+        });
+        async move {
+            match decided {
+                Ok(is_allowed) => Some(is_allowed),
+                Err(asked) => Some(asked.await?.is_allowed),
+            }
+        }
+    }
+}
 
 fn question_of(wish: QuestionKind, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
     Question {

@@ -28,6 +28,7 @@ use crate::observe::metrics::close_label;
 use crate::routing::mailbox::{Close, Event};
 
 use super::delivering::hand_over;
+use super::recheck::has_old_answers;
 use super::{CLOSE_TIMEOUT, Connection, Stream, TURN_TIME_MAX};
 
 /// Time for the client's last messages to reach their destinations. Electing a new shard leader
@@ -198,6 +199,9 @@ impl<S: Stream> Connection<S> {
         if matches!(end, End::Fault(_)) {
             self.delay_retry().await;
             self.acknowledge_stored().await;
+        }
+        if self.leaves_will(&end) && has_old_answers(&self.client.node, &self.client.access) {
+            Box::pin(self.access_handler().check_due_will()).await;
         }
         self.finish(end, left_over).await;
     }

@@ -22,6 +22,7 @@ mod delivering;
 mod ending;
 mod events;
 mod handle;
+mod login;
 mod on_behalf;
 mod operation;
 mod publishing;
@@ -158,6 +159,7 @@ impl<S: Stream> Connection<S> {
             client: &mut self.client,
             attachment: &mut self.attachment,
             delivering: &mut self.delivering,
+            operation: &mut self.operation,
         }
     }
 
@@ -272,7 +274,7 @@ impl<S: Stream> Connection<S> {
 
     fn poll_operation(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         match self.operation.poll(cx) {
-            None => return self.start_on_behalf(),
+            None => return self.start_on_behalf(cx),
             Some(Answer::Decided(asked)) => {
                 self.publishing
                     .decided(&mut self.client, &mut self.operation, *asked)?
@@ -283,10 +285,14 @@ impl<S: Stream> Connection<S> {
                     .publish_or_refuse(&mut self.client, *publish, room)?
             }
             Some(Answer::TokenChecked(judgement)) => self.access_handler().token_checked(*judgement)?,
+            Some(Answer::Renewed(renewal, decisions)) => {
+                self.access_handler().renewed(*renewal, decisions)?
+            }
+            Some(Answer::Rechecked(slot, decisions)) => self.access_handler().rechecked(slot, decisions)?,
             Some(Answer::CaughtUp(action)) => self.act(*action)?,
         }
         // Before the client's next packet, which may start another request.
-        self.start_on_behalf()?;
+        self.start_on_behalf(cx)?;
         Ok(true)
     }
 

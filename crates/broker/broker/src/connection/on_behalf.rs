@@ -2,8 +2,10 @@
 //! operators. They take the path of a SUBSCRIBE or UNSUBSCRIBE, but the client gets no answer.
 
 use std::collections::VecDeque;
+use std::task::{Context, Poll};
 
 use cluster::proto::ChangeSubscription;
+use futures_util::future::BoxFuture;
 use hash_maps::HashSet;
 use mqtt_codec::{
     PacketId, ReasonCode, RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions, Unsubscribe,
@@ -12,6 +14,7 @@ use mqtt_session::Action;
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::oneshot;
 
+use super::recheck::CheckSlot;
 use super::{Client, Connection, End, Operation, Stream};
 use crate::routing::mailbox::OperatorChange;
 use crate::routing::message::qos_of;
@@ -24,6 +27,8 @@ pub(super) struct OnBehalf {
     /// The author of the running change.
     running: Option<Requester>,
     waiting: VecDeque<OperatorChange>,
+    /// The wait for a slot to ask the login service again, after an operator has cleared its cache.
+    pub(super) service_check: Option<BoxFuture<'static, CheckSlot>>,
 }
 
 enum Requester {
@@ -124,15 +129,16 @@ impl<S: Stream> Connection<S> {
         }
     }
 
-    /// Starts an operator's next change if no packet is in progress, and returns true if it does.
+    /// Starts an operator's next change or check if no packet is in progress. Returns true if it
+    /// does.
     #[inline]
-    pub(super) fn start_on_behalf(&mut self) -> Result<bool, End> {
+    pub(super) fn start_on_behalf(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         if self.operation.on_behalf.is_none() || self.operation.is_running() {
             return Ok(false);
         }
         let mut own = self.operation.on_behalf.take().unwrap_or_default();
         let Some(OperatorChange { change, done }) = own.waiting.pop_front() else {
-            return Ok(false);
+            return Ok(self.poll_service_check(own, cx));
         };
         own.running = Some(Requester::Operator(done));
         self.operation.on_behalf = Some(own);
@@ -143,6 +149,20 @@ impl<S: Stream> Connection<S> {
             }
         }
         Ok(true)
+    }
+
+    /// Starts a waiting check once it has a slot, and returns true if it does.
+    fn poll_service_check(&mut self, mut own: Box<OnBehalf>, cx: &mut Context<'_>) -> bool {
+        let Some(waiting) = &mut own.service_check else {
+            return false;
+        };
+        let Poll::Ready(slot) = waiting.as_mut().poll(cx) else {
+            own.running = None;
+            self.operation.on_behalf = Some(own);
+            return false;
+        };
+        self.access_handler().check_with_service(slot);
+        true
     }
 }
 

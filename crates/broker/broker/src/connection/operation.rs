@@ -13,6 +13,7 @@ use mqtt_session::Action;
 use super::Client;
 use super::on_behalf::OnBehalf;
 use super::publishing::{AskedPublish, PendingPublish};
+use super::recheck::{CheckSlot, Decisions, Renewal};
 use super::subscribing::Step;
 use crate::auth::Judgement;
 use crate::limits::decision::NotStored;
@@ -34,6 +35,10 @@ pub(super) enum Answer {
     Decided(Box<AskedPublish>),
     /// A renewed token was checked, or could not be.
     TokenChecked(Box<Option<Judgement>>),
+    /// The will and the subscriptions were checked for a new login, or could not be.
+    Renewed(Box<Renewal>, Option<Box<Decisions>>),
+    /// They were checked after the login service's cache was cleared, or could not be.
+    Rechecked(CheckSlot, Option<Box<Decisions>>),
 }
 
 #[derive(Default)]
@@ -49,7 +54,7 @@ pub(super) struct Operation {
     ping_period: u32,
     /// The part of the shard's capacity for new clients that a new connection's request occupies.
     subscribe_room: Option<SubscribeRoom>,
-    /// Changes of subscriptions that operators or the configuration have requested, if any.
+    /// Changes and checks that operators or the configuration have requested, if any.
     pub(super) on_behalf: Option<Box<OnBehalf>>,
 }
 

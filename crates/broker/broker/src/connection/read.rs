@@ -259,11 +259,7 @@ impl<S: Stream> Connection<S> {
             Action::Refused(reason_code, shared) => refused(client, reason_code, shared),
             Action::Subscribe(request) => self.subscribe_with_next(request),
             Action::Unsubscribe(packet) => self.subscribe_handler().unsubscribe(packet)?,
-            Action::Authenticate(packet) => {
-                if let Some(login) = self.access_handler().authenticate(packet)? {
-                    self.operation.check_token(&self.client.node, login);
-                }
-            }
+            Action::Authenticate(packet) => self.access_handler().authenticate(packet)?,
             Action::Disconnect(packet) => return Err(self.attachment.end_for(packet)),
         }
         Ok(())

@@ -7,13 +7,14 @@ mod intake;
 pub(crate) mod sys_topics;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use access::http_auth::StoredDenials;
 use access::rules::AutoSubscription;
+use admission::{CONNECT_WAIT, Queue};
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
-use cluster::{Clock, Cluster, FullBacklogs, QueuePolicy, REFERENCE_BYTES};
+use cluster::{Clock, Cluster, FullBacklogs, QueuePolicy, REFERENCE_BYTES, TenantKey};
 use config::{ByteSize, Config, Limits, Mqtt, Queues, WhenFull};
 use mqtt_codec::QoS;
 use mqtt_session::ServerLimits;
@@ -44,6 +45,10 @@ use crate::routing::timer::WallOffset;
 
 pub(crate) use intake::CONTROL_CHARACTERS;
 
+/// A cleared cache has one client checked at a time for this many of `auth.http.requests_max`. A
+/// client has up to eight requests open, so slots remain for other questions.
+const REQUESTS_PER_CHECK: u32 = 10;
+
 /// Settings that a reload may change.
 #[derive(Debug)]
 pub(crate) struct ReloadableSettings {
@@ -71,6 +76,10 @@ pub(crate) struct Node {
     pub(crate) authenticator: Arc<dyn Authenticator>,
     /// The login service's recent denials of subscriptions in stored sessions.
     pub(crate) stored_denials: Mutex<StoredDenials>,
+    /// Increases when an operator clears the login service's answers about topics.
+    pub(crate) cache_generation: AtomicU32,
+    /// The queue in which connections then wait to ask the service again. Each has one place.
+    pub(crate) service_checks: Queue<TenantKey>,
     pub(crate) cluster: Cluster,
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) registry: Arc<Registry>,
@@ -126,6 +135,7 @@ impl Node {
             &config.mqtt,
             TrackedTopics::new(filters_of(&config.mqtt.receipts), &config.mqtt),
         );
+        let checks_max = config.auth.http.requests_max.div_ceil(REQUESTS_PER_CHECK);
         Self {
             live: ArcSwap::from_pointee(ReloadableSettings::of(&config)),
             presence_name: config.mqtt.presence_events.then(|| config.node.shown_name()),
@@ -145,6 +155,8 @@ impl Node {
             clock,
             authenticator,
             stored_denials: Mutex::default(),
+            cache_generation: AtomicU32::new(0),
+            service_checks: Queue::new(checks_max as usize, usize::MAX, CONNECT_WAIT),
             cluster,
             dispatcher: Arc::new(dispatcher),
             registry,

@@ -43,6 +43,9 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
         Question::Connected(query) => found.subscriptions = operator::subscriptions(node, query),
         Question::ForgetAnswers(_) => {
             node.authenticator.forget_answers();
+            if node.config.auth.http.checks_topics() {
+                node.cache_generation.fetch_add(1, Ordering::AcqRel);
+            }
             registry.recheck_all();
         }
         Question::ForgetTenant(forget) => {

@@ -13,7 +13,7 @@ use mqtt_topic::{TopicFilter, TopicName};
 use super::{Origin, PendingConnection, Refusal, SHORT_OF_MEMORY, rejection_of};
 use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
-use crate::connection::asking;
+use crate::connection::asking::OwnWill;
 use crate::connection::attachment::will_grace_s;
 use crate::limits::decision::NotStored;
 use crate::limits::owner::Owner;
@@ -29,8 +29,8 @@ use crate::routing::position::Position;
 use crate::routing::sender_properties::Sender;
 
 pub(super) struct CheckedWill {
-    /// The topic that access rules apply to.
-    pub(super) local_topic: TopicName,
+    /// The parts that the client's rights apply to.
+    pub(super) own: OwnWill,
     /// The topic with the tenant's prefix.
     pub(super) topic: TopicName,
     /// Whether its topic has a grace. `stored` has none while some nodes would ignore it.
@@ -67,10 +67,10 @@ async fn check(
     let timer = node
         .take_timer(client, &mut will.publication)
         .map_err(|reason| refuse(ReasonCode::TopicNameInvalid, reason))?;
-    if !authorize(node, origin, &will, access, version).await? {
+    let own = OwnWill::new(node, &will);
+    if !authorize(node, origin, &own, access, version).await? {
         return Ok(None);
     }
-    let local_topic = will.publication.topic().clone();
     if let Some(tenant) = &access.tenant {
         let entered = tenant.enter(will.publication, node.topic_bounds(), &mut None);
         will.publication = entered
@@ -112,7 +112,7 @@ async fn check(
         author: author::of_will(&will, access).map(Box::new),
     };
     Ok(Some(Box::new(CheckedWill {
-        local_topic,
+        own,
         topic: will.publication.topic().clone(),
         has_grace,
         stored,
@@ -170,30 +170,15 @@ async fn admit(
 async fn authorize(
     node: &Arc<Node>,
     origin: &Origin,
-    will: &Will,
+    will: &OwnWill,
     access: &ClientAccess,
     version: ProtocolVersion,
 ) -> Result<bool, Refusal> {
-    let topic = will.publication.topic();
-    let is_allowed = match access.may_publish_as(topic, will.qos, will.retain, 0) {
-        Some(is_allowed) => is_allowed,
-        None => {
-            let question = asking::question_about_message(
-                access,
-                origin,
-                &will.publication,
-                will.qos,
-                will.retain,
-                Priority::New,
-            );
-            let answer = node.authenticator.ask_about_topic(question).await;
-            answer.ok_or_else(|| Refusal::undecided(version))?.is_allowed
-        }
-    };
-    if is_allowed {
+    let is_allowed = will.is_allowed(node, access, origin, Priority::New).await;
+    if is_allowed.ok_or_else(|| Refusal::undecided(version))? {
         return Ok(true);
     }
-    node.audit.denied(access, Denied::Will, topic.as_str());
+    node.audit.denied(access, Denied::Will, will.topic.as_str());
     if node.config.auth.denied_will == DeniedWill::Drop {
         return Ok(false);
     }

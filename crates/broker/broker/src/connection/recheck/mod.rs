@@ -5,38 +5,39 @@
 //! read `a/#`. It stays, and each of its messages is checked.
 
 mod reauthentication;
+mod service;
 
 use access::rules::Permissions;
 use config::DeniedWill;
-use mqtt_topic::TopicName;
 
-use super::{Attachment, Client, Delivering, End};
-use crate::auth::client_access::{ClientAccess, Denied};
+use super::asking::OwnWill;
+use super::{Attachment, Client, Delivering, End, Operation};
+use crate::auth::client_access::Denied;
 use crate::auth::{LoginMethod, author, bans};
 use crate::node::Node;
 use crate::routing::mailbox::Close;
-pub(super) use reauthentication::Method;
+pub(super) use reauthentication::{Method, Renewal};
+pub(super) use service::{CheckSlot, Decisions, has_old_answers};
 
 /// The parts of a CONNECT that later checks of the client need.
 pub(super) struct AccessState {
     /// Generation of the cluster's users, rules and bans when they were last checked.
     generation: u64,
-    /// The will's topic as the client wrote it.
-    will_topic: Option<Box<TopicName>>,
+    will: Option<Box<OwnWill>>,
     method: Option<Box<Method>>,
 }
 
 impl AccessState {
-    pub(super) fn new(will_topic: Option<TopicName>, method: Option<Box<Method>>) -> Self {
+    pub(super) fn new(will: Option<OwnWill>, method: Option<Box<Method>>) -> Self {
         Self {
             generation: 0,
-            will_topic: will_topic.map(Box::new),
+            will: will.map(Box::new),
             method,
         }
     }
 
     pub(super) fn has_will(&self) -> bool {
-        self.will_topic.is_some()
+        self.will.is_some()
     }
 
     /// Whether the cluster's users, rules, bans or tenant settings have changed since the last
@@ -46,30 +47,26 @@ impl AccessState {
     }
 }
 
-/// The cause of new permissions.
-#[derive(Clone, Copy, PartialEq)]
-enum Changed {
-    Rules,
-    /// The client has authenticated again. Its stored will still has the earlier login.
-    Login,
-}
-
 /// Checks a client again, with the parts of the connection that new rights change.
 pub(super) struct AccessHandler<'a> {
     pub(super) state: &'a mut AccessState,
     pub(super) client: &'a mut Client,
     pub(super) attachment: &'a mut Attachment,
     pub(super) delivering: &'a mut Delivering,
+    pub(super) operation: &'a mut Operation,
 }
 
 impl AccessHandler<'_> {
-    /// Applies reloaded files.
+    /// Applies reloaded files, and a cleared cache of the login service.
     pub(super) fn recheck(&mut self) -> Result<(), End> {
         if self.client.origin.is_revoked() {
             return Err(End::Revoked);
         }
         check_login(self.client)?;
-        self.renew_permissions(Changed::Rules)
+        if has_old_answers(&self.client.node, &self.client.access) {
+            self.queue_service_check(None);
+        }
+        self.renew_permissions()
     }
 
     /// Applies changes of the cluster's users, rules, bans and tenant settings. Each turn begins
@@ -111,43 +108,26 @@ impl AccessHandler<'_> {
         if access.is_current(&*node.authenticator) {
             return Ok(());
         }
-        self.renew_permissions(Changed::Rules)
+        self.renew_permissions()
     }
 
     /// Takes the current permissions, and checks the will and the subscriptions against them.
-    fn renew_permissions(&mut self, changed: Changed) -> Result<(), End> {
+    fn renew_permissions(&mut self) -> Result<(), End> {
         let client = &mut *self.client;
         if self.delivering.holds_denied() && !client.access.is_current(&*client.node.authenticator) {
             self.delivering.recheck_held();
         }
-        let mut grants = client.access.grants.take();
-        if let Some(grants) = &mut grants {
-            grants.forget_published();
-        }
-        client.access = ClientAccess::new(
-            &*client.node.authenticator,
-            client.node.config.auth.wide_subscriptions,
-            client.access.login.clone(),
-            client.access.tenant.clone(),
-        );
-        client.access.grants = grants;
-        let refuses = client.node.config.auth.denied_will == DeniedWill::Refuse;
+        client.access.renew(&*client.node.authenticator);
         // The rules are checked again when the will is due, so a brief mistake need not delete it.
-        let is_checked_later =
-            || changed == Changed::Rules && author::of(&client.access.login.principal).is_some();
-        let is_lost = |topic: &mut Box<TopicName>| {
-            !client.access.may_publish(topic) && (refuses || !is_checked_later())
+        let is_checked_later = || {
+            client.node.config.auth.denied_will == DeniedWill::Drop
+                && author::of(&client.access.login.principal).is_some()
         };
-        if let Some(topic) = self.state.will_topic.take_if(is_lost) {
-            self.attachment.suppress_will();
-            if refuses {
-                return Err(End::Revoked);
-            }
-            client
-                .node
-                .audit
-                .denied(&client.access, Denied::Will, topic.as_str());
+        let will = self.state.will.as_ref();
+        if will.is_some_and(|will| !client.access.may_publish(&will.topic) && !is_checked_later()) {
+            self.deny_will()?;
         }
+        let client = &mut *self.client;
         let subscriptions = &mut self.attachment.subscriptions;
         let review = subscriptions.review(&client.access)?;
         if review.is_wide || client.handle.mailbox.receive_filter.is_set() {
@@ -159,6 +139,20 @@ impl AccessHandler<'_> {
         let unfinished = subscriptions.reinstate(&client.handle, &client.access, review.allowed_again);
         self.delivering.continue_retained(client, unfinished);
         Ok(())
+    }
+
+    /// Drops the will. Fails if that has to end the connection.
+    fn deny_will(&mut self) -> Result<(), End> {
+        let Some(will) = self.state.will.take() else {
+            return Ok(());
+        };
+        self.attachment.suppress_will();
+        let Client { node, access, .. } = &*self.client;
+        node.audit.denied(access, Denied::Will, will.topic.as_str());
+        match node.config.auth.denied_will {
+            DeniedWill::Refuse => Err(End::Revoked),
+            DeniedWill::Drop => Ok(()),
+        }
     }
 }
 

@@ -10,13 +10,14 @@ use mqtt_codec::{Auth, Connect, Packet, ReasonCode, encode};
 use mqtt_session::ProtocolError;
 use tokio::time::{Instant, sleep};
 
-use crate::auth::{AcceptedLogin, Exchange, Judgement, Login, Secret, Step, TOKEN_METHODS};
-use crate::connection::operation::{Answer, Operation};
+use crate::auth::client_access::ClientAccess;
+use crate::auth::{AcceptedLogin, Exchange, Judgement, Login, LoginMethod, Secret, Step, TOKEN_METHODS};
+use crate::connection::login::access_of;
+use crate::connection::operation::Answer;
 use crate::limits::decision::Fault;
-use crate::limits::tenants::Tenant;
 use crate::node::Node;
 
-use super::{AccessHandler, Changed, End};
+use super::{AccessHandler, Decisions, End};
 
 /// Time for which the check of a new token is repeated, while it fails for a reason that will pass.
 const RENEWAL_WAIT: Duration = Duration::from_secs(10);
@@ -44,10 +45,17 @@ impl Method {
     }
 }
 
+/// New credentials, which wait for the check of the will and the subscriptions.
+pub(crate) struct Renewal {
+    access: ClientAccess,
+    /// The Authentication Data of the final AUTH packet.
+    data: Option<Bytes>,
+}
+
 impl AccessHandler<'_> {
-    /// Handles an AUTH packet, whose method has to be that of the CONNECT. For a token, it returns
-    /// the login that `check_token` has to check.
-    pub(crate) fn authenticate(&mut self, packet: Auth) -> Result<Option<Login>, End> {
+    /// Handles an AUTH packet, whose method has to be that of the CONNECT. The client's later
+    /// packets wait for the checks, since its rights may change.
+    pub(crate) fn authenticate(&mut self, packet: Auth) -> Result<(), End> {
         let violation = |detail| End::Protocol(ProtocolError::violation(detail));
         let Some(method) = &mut self.state.method else {
             return Err(violation("AUTH without an authentication method in CONNECT"));
@@ -63,7 +71,10 @@ impl AccessHandler<'_> {
             }
             login.username.clone_from(&method.username);
             login.password = Some(Secret(packet.data.unwrap_or_default()));
-            return Ok(Some(login));
+            let node = Arc::clone(&client.node);
+            self.operation
+                .ask_service(async move { Answer::TokenChecked(Box::new(judge(&node, login).await)) });
+            return Ok(());
         }
         let begun = method.exchange.take();
         let exchange = begun.or_else(|| client.node.authenticator.exchange(&method.name, &login));
@@ -73,27 +84,50 @@ impl AccessHandler<'_> {
         match exchange.step(packet.data) {
             Step::Continue(data) => {
                 method.exchange = Some(exchange);
-                self.answer(ReasonCode::ContinueAuthentication, Some(data))?;
+                self.answer(ReasonCode::ContinueAuthentication, Some(data))
             }
-            Step::Success(data, accepted) => {
-                self.replace_login(*accepted)?;
-                self.answer(ReasonCode::Success, data)?;
-            }
-            Step::Refuse(reason) => return Err(refusal(reason, FAILED)),
+            Step::Success(data, accepted) => self.check_renewal(*accepted, data),
+            Step::Refuse(reason) => Err(refusal(reason, FAILED)),
         }
-        Ok(None)
     }
 
-    /// Finishes a renewal with the result of `check_token`.
+    /// Continues a renewal with the judgement on its token.
     pub(crate) fn token_checked(&mut self, judgement: Option<Judgement>) -> Result<(), End> {
         match judgement {
-            Some(Ok(accepted)) => self.replace_login(accepted)?,
+            Some(Ok(accepted)) => self.check_renewal(accepted, None),
             // DISCONNECT has no reason code for wrong credentials.
-            Some(Err(_)) => return Err(refusal(ReasonCode::NotAuthorized, FAILED)),
-            None => return Err(End::Fault(Fault::Undecided)),
+            Some(Err(_)) => Err(refusal(ReasonCode::NotAuthorized, FAILED)),
+            None => Err(End::Fault(Fault::Undecided)),
         }
-        self.client.audit("token renewed");
-        self.answer(ReasonCode::Success, None)
+    }
+
+    /// Checks new credentials like those of a CONNECT. The session stays with the user and tenant
+    /// that opened it.
+    fn check_renewal(&mut self, accepted: AcceptedLogin, data: Option<Bytes>) -> Result<(), End> {
+        let access = access_of(&self.client.node, accepted)
+            .map_err(|(_, detail)| refusal(ReasonCode::NotAuthorized, detail))?;
+        let old = &self.client.access.login.principal;
+        let new = &access.login.principal;
+        if new.user != old.user || new.tenant != old.tenant {
+            let detail = "re-authentication must not change the user or tenant";
+            return Err(refusal(ReasonCode::NotAuthorized, detail));
+        }
+        let asked = self.ask_again(&access);
+        let renewal = Box::new(Renewal { access, data });
+        self.operation
+            .ask_service(async move { Answer::Renewed(renewal, asked.await) });
+        Ok(())
+    }
+
+    /// Takes on the new credentials, once their rights are known.
+    pub(crate) fn renewed(&mut self, renewal: Renewal, decisions: Option<Box<Decisions>>) -> Result<(), End> {
+        let decisions = decisions.ok_or(End::Fault(Fault::Undecided))?;
+        self.client.access.login = renewal.access.login;
+        self.apply(*decisions)?;
+        if self.client.access.login.by != LoginMethod::Scram {
+            self.client.audit("token renewed");
+        }
+        self.answer(ReasonCode::Success, renewal.data)
     }
 
     fn answer(&mut self, reason_code: ReasonCode, data: Option<Bytes>) -> Result<(), End> {
@@ -105,38 +139,6 @@ impl AccessHandler<'_> {
         });
         encode(&answer, self.client.session.version(), &mut self.client.out)
             .map_err(|_| refusal(ReasonCode::UnspecifiedError, "authentication data is too long"))
-    }
-
-    /// Takes on the new credentials. The session stays with the user and tenant that opened it.
-    fn replace_login(&mut self, mut accepted: AcceptedLogin) -> Result<(), End> {
-        let name = |tenant: &Option<Arc<Tenant>>| tenant.as_ref().map(|tenant| tenant.name().to_owned());
-        let tenants = self.client.node.tenants();
-        let tenant = tenants.of(&accepted.principal, self.client.node.steady_ms());
-        let is_same = accepted.principal.user == self.client.access.login.principal.user
-            && tenant.is_ok_and(|tenant| name(&tenant) == name(&self.client.access.tenant));
-        if !is_same {
-            return Err(End::Protocol(ProtocolError::new(
-                ReasonCode::NotAuthorized,
-                "re-authentication must not change the user or tenant",
-            )));
-        }
-        if !self.client.node.authenticator.still_accepts(&accepted) {
-            return Err(End::Revoked);
-        }
-        if self.client.access.tenant.is_none() && tenants.is_on() {
-            // A superuser without a tenant would reach the topics of all tenants.
-            accepted.demote();
-        }
-        self.client.access.login = accepted;
-        self.renew_permissions(Changed::Login)
-    }
-}
-
-impl Operation {
-    /// Checks a new token. The client's later packets wait, since its rights may change.
-    pub(crate) fn check_token(&mut self, node: &Arc<Node>, login: Login) {
-        let node = Arc::clone(node);
-        self.ask_service(async move { Answer::TokenChecked(Box::new(judge(&node, login).await)) });
     }
 }
 

@@ -105,6 +105,12 @@ impl Subscriptions {
         self.by_name.get(name).map(|known| known.qos)
     }
 
+    /// All subscriptions, as the login service gets them.
+    pub(super) fn wanted(&self, access: &ClientAccess) -> impl Iterator<Item = Wanted> {
+        let all = self.by_name.values();
+        all.filter_map(|known| Some((access.seen_filter(&known.filter)?, known.qos)))
+    }
+
     /// Forgets the login service's grants for subscriptions that have ended, once they outnumber
     /// the current ones.
     fn trim_grants(&self, access: &mut ClientAccess) {
@@ -115,11 +121,7 @@ impl Subscriptions {
         {
             return;
         }
-        let used = self
-            .by_name
-            .values()
-            .filter_map(|known| Some((access.seen_filter(&known.filter)?, known.qos)));
-        let used: HashSet<Wanted> = used.collect();
+        let used: HashSet<Wanted> = self.wanted(access).collect();
         access
             .grants
             .get_or_insert_default()
