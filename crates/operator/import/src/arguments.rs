@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::version::Version;
+
 /// The command line of `flotilla import`.
 #[derive(Debug, Args)]
 pub struct ImportArguments {
@@ -36,10 +38,14 @@ pub(crate) enum ImportFrom {
         /// if its publisher had not received the PUBREC.
         #[arg(long, requires = "db")]
         unfinished_qos2: bool,
+        /// Version of Mosquitto, such as 2.0. Without it, a default that differs between
+        /// versions takes the value that permits less.
+        #[arg(long, value_name = "VERSION")]
+        from_version: Option<Version>,
         #[command(flatten)]
         target: Target,
     },
-    /// Convert listeners, limits, users and access rules of EMQX 4 or 5. Exit code 2: as for
+    /// Convert listeners, limits, users and access rules of EMQX 4 to 6. Exit code 2: as for
     /// `import mosquitto`.
     #[command(group = clap::ArgGroup::new("files").required(true).multiple(true))]
     Emqx {
@@ -58,6 +64,10 @@ pub(crate) enum ImportFrom {
         /// of the environment, which are always read.
         #[arg(long, value_name = "FILE", group = "files")]
         env_file: Option<PathBuf>,
+        /// Version of EMQX, such as 5.8. Without it, a default that differs between
+        /// versions takes the value that permits less.
+        #[arg(long, value_name = "VERSION")]
+        from_version: Option<Version>,
         #[command(flatten)]
         target: Target,
     },

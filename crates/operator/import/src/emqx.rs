@@ -1,4 +1,4 @@
-//! Import from EMQX 4 and 5. Each setting is converted or reported, and the result never permits
+//! Import from EMQX 4 to 6. Each setting is converted or reported, and the result never permits
 //! more than the source.
 
 mod acl;
@@ -19,6 +19,7 @@ mod listeners;
 mod methods;
 mod object;
 mod placeholders;
+mod profile;
 mod request;
 mod service;
 mod settings;
@@ -32,6 +33,7 @@ use std::path::Path;
 use super::Check;
 use super::findings::Findings;
 use super::output::{Destination, Output};
+use super::version::Version;
 use authentication::Authentication;
 use authorization::Authorization;
 use hashes::Algorithm;
@@ -50,6 +52,7 @@ pub(super) struct Files<'a> {
     /// A file of `EMQX_…` variables, which override those of `environment`.
     pub(super) env_file: Option<&'a Path>,
     pub(super) environment: &'a [(String, String)],
+    pub(super) version: Option<Version>,
 }
 
 /// Converts the files.
@@ -70,7 +73,7 @@ pub(super) fn import(
     let variables = Variables::read(files.environment, files.env_file, &mut findings)?;
     let users = match files.conf {
         Some(conf) => {
-            let node = Installation::read(conf, &variables, check, &mut findings)?;
+            let node = Installation::read(conf, files.version, variables, check, &mut findings)?;
             with_configuration(&node, files, destination, &mut output, &mut findings)?
         }
         None => {

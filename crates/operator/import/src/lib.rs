@@ -14,6 +14,7 @@ pub mod mosquitto_db;
 mod output;
 mod rules_text;
 mod sessions;
+mod version;
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -74,6 +75,10 @@ pub fn run(arguments: &ImportArguments, check: Check) -> anyhow::Result<ExitCode
             "note: some defaults always differ, such as the limits of queues, topics and sessions: see \
              `docs/reference/import.md#defaults-that-differ`"
         );
+        eprintln!(
+            "note: a session belongs to the user who created it: if a device keeps its client id but changes \
+             its user name, see `auth.client_ids`"
+        );
         if matches!(arguments.from, ImportFrom::Emqx { .. }) {
             eprintln!(
                 "note: EMQX keeps QoS 0 messages for absent sessions, and Flotilla does not: publish and \
@@ -98,12 +103,17 @@ fn convert<'a>(
 ) -> anyhow::Result<Imported<'a>> {
     let configuration = match from {
         ImportFrom::Mosquitto { conf: None, .. } => None,
-        ImportFrom::Mosquitto { conf: Some(conf), .. } => Some(mosquitto::import(conf, destination)?),
+        ImportFrom::Mosquitto {
+            conf: Some(conf),
+            from_version,
+            ..
+        } => Some(mosquitto::import(conf, *from_version, destination)?),
         ImportFrom::Emqx {
             conf,
             users,
             acl,
             env_file,
+            from_version,
             ..
         } => {
             let environment = emqx_variables();
@@ -113,6 +123,7 @@ fn convert<'a>(
                 acl: acl.as_deref(),
                 env_file: env_file.as_deref(),
                 environment: &environment,
+                version: *from_version,
             };
             Some(emqx::import(&files, destination, check)?)
         }

@@ -1,5 +1,5 @@
-//! Import of a mosquitto.conf(5), as read by mosquitto 2.0. Each line becomes a configuration key
-//! or a finding that says what to do.
+//! Import of a mosquitto.conf(5), as read by mosquitto 2.0 and 2.1. Each line becomes a
+//! configuration key or a finding that says what to do.
 
 mod access;
 mod bridge;
@@ -11,6 +11,7 @@ mod line;
 mod listener;
 mod opening;
 mod paths;
+mod plugins;
 mod words;
 
 use std::path::Path;
@@ -18,16 +19,23 @@ use std::sync::Arc;
 
 use super::findings::{Findings, SourceLine, with_causes};
 use super::output::{Destination, Output};
+use super::version::Version;
 use access::Security;
 use bridge::Bridge;
 use line::Line;
 use listener::Listener;
+use plugins::Plugin;
 use words::{Counterpart, counterpart};
+
+/// The version that changed the placeholders in rules.
+const VERSION_2_1: Version = Version(2, 1);
 
 /// State of an import while the lines are read.
 struct Import {
     /// The file that includes the others (`include_dir`).
     main: Arc<Path>,
+    /// The version that `--from-version` names.
+    version: Option<Version>,
     destination: Destination,
     output: Output,
     findings: Findings,
@@ -37,6 +45,7 @@ struct Import {
     per_listener: bool,
     /// Users and rules for all listeners. Not used with `per_listener_settings`.
     security: Security,
+    plugins: Vec<Plugin>,
     limits: limits::Limits,
     bridges: Vec<Bridge>,
 }
@@ -55,15 +64,21 @@ struct Cursor {
 ///
 /// # Errors
 /// The file cannot be read.
-pub(super) fn import(conf: &Path, destination: Destination) -> anyhow::Result<(Output, Findings)> {
+pub(super) fn import(
+    conf: &Path,
+    version: Option<Version>,
+    destination: Destination,
+) -> anyhow::Result<(Output, Findings)> {
     let mut import = Import {
         main: conf.into(),
+        version,
         destination,
         output: Output::new("a mosquitto.conf"),
         findings: Findings::default(),
         listeners: vec![Listener::default()],
         per_listener: false,
         security: Security::default(),
+        plugins: Vec::new(),
         limits: limits::Limits::default(),
         bridges: Vec::new(),
     };

@@ -98,6 +98,28 @@ impl RulesText {
     }
 }
 
+/// A denied filter, and its variants for `$SYS` and the other `$` topics that are `allowed` later.
+/// In several versions of both brokers, a wildcard at the start of a rule includes those.
+pub(super) fn with_dollar_topics<'a>(
+    filter: &str,
+    allowed: impl Iterator<Item = &'a str>,
+) -> std::vec::IntoIter<String> {
+    let mut filters = vec![filter.to_owned()];
+    let rest = if filter == "#" {
+        Some("/#")
+    } else {
+        filter.strip_prefix('+')
+    };
+    if let Some(rest) = rest {
+        let roots = allowed.filter_map(|filter| filter.split('/').next());
+        let roots = roots.filter(|root| root.starts_with('$') && !root.starts_with("${"));
+        filters.extend(roots.chain(["$SYS"]).map(|root| format!("{root}{rest}")));
+        filters[1..].sort();
+        filters.dedup();
+    }
+    filters.into_iter()
+}
+
 /// Formats a word of a rule. It is quoted if it is empty or contains characters other than letters,
 /// digits, `_-.@` and those in `plain`.
 fn word(text: &str, plain: &str) -> Result<String, Unwritable> {

@@ -119,6 +119,12 @@ impl<'a> Backup<'a> {
         self.report_bridge_queues(place, findings);
         self.remove_ended_sessions(place, findings);
         self.check_sessions(place, findings);
+        if !verifies_names(configuration) {
+            // These clients are anonymous here, and a session with an owner would refuse them.
+            for client in self.database.clients.values_mut() {
+                client.user = "";
+            }
+        }
         let unsaved = "Mosquitto does not save `$share` subscriptions, or sessions whose last CONNECT had \
                        Clean Start: those clients have to subscribe again, even if they get Session Present";
         findings.note(place, "", unsaved);
@@ -230,6 +236,19 @@ pub(super) fn configuration(output: Option<&mut Output>, earlier: &Path) -> Tabl
         None => std::fs::read_to_string(earlier).unwrap_or_default(),
     };
     text.parse().unwrap_or_default()
+}
+
+/// Whether clients can prove a user name. That is assumed if there is no imported configuration.
+fn verifies_names(configuration: &Table) -> bool {
+    let Some(listeners) = configuration.get("listeners").and_then(toml::Value::as_array) else {
+        return true;
+    };
+    let mut sections = listeners.iter().chain(configuration.get("auth"));
+    sections.any(|section| {
+        ["password_file", "client_ca", "http"]
+            .iter()
+            .any(|key| section.get(key).is_some())
+    })
 }
 
 fn is_past(time_s: Option<u64>, now_s: u64) -> bool {

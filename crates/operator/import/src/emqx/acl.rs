@@ -1,4 +1,4 @@
-//! Parses the `acl.conf` of EMQX 4 and 5. As in Flotilla, the first matching rule decides.
+//! Parses the `acl.conf` of EMQX 4 to 6. As in Flotilla, the first matching rule decides.
 
 use std::path::Path;
 
@@ -10,8 +10,9 @@ use super::erlang::{self, Term};
 
 /// Maximum number of alternatives that the `and` and `or` of one rule expand to.
 const ALTERNATIVES_MAX: usize = 10_000;
-const INVALID_CLIENT: &str =
-    "invalid client: write `all`, or a condition on `username`, `clientid` or `ipaddr`";
+/// The problem of a term that may mean anything, so that not even a permission can be left out.
+const UNKNOWN_TERM: &str = "unknown term, so it may restrict clients: write rules such as \
+    `{allow, {username, \"anna\"}, publish, [\"a/#\", {eq, \"b\"}]}.`";
 
 /// Conditions of a rule, all of which have to be met.
 pub(super) type Conditions = Vec<(&'static str, String)>;
@@ -52,20 +53,20 @@ impl Rule {
     }
 }
 
-/// Converts the text of a file.
+/// Converts a file. `profile` is the name of the security profile, if it is known.
 ///
 /// # Errors
-/// The text cannot be parsed.
+/// The file cannot be read or parsed.
 pub(super) fn convert(
     path: &Path,
-    text: &str,
     is_version_4: bool,
+    profile: Option<&str>,
     findings: &mut Findings,
 ) -> anyhow::Result<Vec<Rule>> {
-    let terms =
-        erlang::read(text).map_err(|(line, problem)| anyhow!("{}:{line}: {problem}", path.display()))?;
+    let terms = erlang::read(&text_file::read(path)?)
+        .map_err(|(line, problem)| anyhow!("{}:{line}: {problem}", path.display()))?;
     if terms.is_empty() {
-        // Only `no_match` would decide then, and its default allows everything.
+        // Only `no_match` would decide then, and may allow everything.
         let text = "contains no rules: write `{allow, all}.` to allow everything";
         findings.error(&SourceLine::new(path, 0), "", text);
     }
@@ -77,12 +78,8 @@ pub(super) fn convert(
     for (line, term) in terms {
         let place = SourceLine::new(path, line);
         let (allows, parts) = match &term {
-            Term::Tuple(parts) if parts.first().is_some_and(|first| is_atom(first, "allow")) => {
-                (true, &parts[1..])
-            }
-            Term::Tuple(parts) if parts.first().is_some_and(|first| is_atom(first, "deny")) => {
-                (false, &parts[1..])
-            }
+            Term::Tuple(parts) if is_tuple(&term, "allow") => (true, &parts[1..]),
+            Term::Tuple(parts) if is_tuple(&term, "deny") => (false, &parts[1..]),
             _ => {
                 findings.error(&place, "", "not a rule: write it like `{allow, all}.`");
                 continue;
@@ -91,6 +88,7 @@ pub(super) fn convert(
         let reader = Reader {
             allows,
             is_version_4,
+            profile,
             place,
         };
         match reader.rules(parts, findings) {
@@ -104,7 +102,7 @@ pub(super) fn convert(
 /// Reports a rule that cannot be converted. Without an `allow` rule, clients can do less than
 /// before; without a `deny` rule, more.
 pub(super) fn leave_out(allows: bool, place: &SourceLine, problem: &str, findings: &mut Findings) {
-    if allows {
+    if allows && problem != UNKNOWN_TERM {
         findings.warning(place, "", format!("{problem}; the permission is left out"));
     } else {
         findings.error(place, "", problem);
@@ -112,25 +110,23 @@ pub(super) fn leave_out(allows: bool, place: &SourceLine, problem: &str, finding
 }
 
 /// The context of one rule.
-struct Reader {
+struct Reader<'a> {
     allows: bool,
     is_version_4: bool,
+    profile: Option<&'a str>,
     place: SourceLine,
 }
 
-impl Reader {
+impl Reader<'_> {
     fn rules(&self, parts: &[Term], findings: &mut Findings) -> Result<Vec<Rule>, String> {
+        let all = [Term::Atom("all".to_owned())];
         let (who, action, filters) = match parts {
-            [who] if is_atom(who, "all") => (who, Action::Both, parts),
+            [who] if *who == all[0] || is_tuple(who, "security_profile") => (who, Action::Both, &all[..]),
             [who, action, Term::List(filters)] => (who, read_action(action)?, &filters[..]),
             [who, action, _] => (who, read_action(action)?, &parts[2..]),
-            _ => {
-                return Err(
-                    "a rule needs `allow` or `deny`, a client, an action and a list of topics".to_owned(),
-                );
-            }
+            _ => return Err(UNKNOWN_TERM.to_owned()),
         };
-        let clients = read_who(who)?;
+        let clients = read_who(who, self.profile)?;
         let mut rules = Vec::new();
         for filter in filters {
             match self.topic(filter, action) {
@@ -162,9 +158,9 @@ impl Reader {
             },
             Term::Tuple(parts) => match &parts[..] {
                 [eq, Term::Text(text)] if is_atom(eq, "eq") => text,
-                _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
+                _ => return Err(UNKNOWN_TERM.to_owned()),
             },
-            _ => return Err("invalid topic: write \"a/b\" or {eq, \"a/b\"}".to_owned()),
+            _ => return Err(UNKNOWN_TERM.to_owned()),
         };
         check_literal(exact)?;
         if !exact.contains(['+', '#']) {
@@ -228,26 +224,35 @@ fn is_atom(term: &Term, name: &str) -> bool {
     matches!(term, Term::Atom(atom) if atom == name)
 }
 
+/// Whether a term is a tuple that begins with this atom.
+fn is_tuple(term: &Term, name: &str) -> bool {
+    matches!(term, Term::Tuple(parts) if parts.first().is_some_and(|first| is_atom(first, name)))
+}
+
 fn read_action(term: &Term) -> Result<Action, String> {
+    let is_option = |option: &Term| is_tuple(option, "qos") || is_tuple(option, "retain");
     match term {
         Term::Atom(name) if name == "publish" => Ok(Action::Publish),
         Term::Atom(name) if name == "subscribe" => Ok(Action::Subscribe),
         Term::Atom(name) if name == "all" || name == "pubsub" => Ok(Action::Both),
-        Term::Tuple(_) => Err("conditions on QoS and on the retain flag are not supported".to_owned()),
-        _ => Err("invalid action: write `publish`, `subscribe` or `all`".to_owned()),
+        Term::Tuple(parts) if matches!(&parts[..], [_, Term::List(list)] if list.iter().all(is_option)) => {
+            read_action(&parts[0])?;
+            Err("conditions on QoS and on the retain flag are not supported".to_owned())
+        }
+        _ => Err(UNKNOWN_TERM.to_owned()),
     }
 }
 
 /// Parses the clients of a rule. The result is a list of alternatives.
-fn read_who(term: &Term) -> Result<Vec<Conditions>, String> {
+fn read_who(term: &Term, profile: Option<&str>) -> Result<Vec<Conditions>, String> {
     let (key, value) = match term {
         Term::Atom(all) if all == "all" => return Ok(vec![Vec::new()]),
         Term::Tuple(parts) => match &parts[..] {
             [Term::Atom(key), value] => (key.as_str(), value),
-            [Term::Atom(key), ..] => return Err(format!("conditions on `{key}` are not supported")),
-            _ => return Err(INVALID_CLIENT.to_owned()),
+            [Term::Atom(key), _, value] if key == "client_attr" => (key.as_str(), value),
+            _ => return Err(UNKNOWN_TERM.to_owned()),
         },
-        _ => return Err(INVALID_CLIENT.to_owned()),
+        _ => return Err(UNKNOWN_TERM.to_owned()),
     };
     let each = |key: &'static str, value: &Term| -> Result<Vec<Conditions>, String> {
         Ok(read_names(value)?
@@ -257,16 +262,22 @@ fn read_who(term: &Term) -> Result<Vec<Conditions>, String> {
     };
     let any = |lists: Result<Vec<Vec<Conditions>>, String>| Ok(lists?.concat());
     match (key, value) {
-        ("and", Term::List(list)) => list
-            .iter()
-            .try_fold(vec![Vec::new()], |all, one| combine(&all, &read_who(one)?)),
-        ("or", Term::List(list)) => any(list.iter().map(read_who).collect()),
+        ("and", Term::List(list)) => list.iter().try_fold(vec![Vec::new()], |all, one| {
+            combine(&all, &read_who(one, profile)?)
+        }),
+        ("or", Term::List(list)) => any(list.iter().map(|one| read_who(one, profile)).collect()),
         ("ipaddrs", Term::List(list)) => any(list.iter().map(|one| each("address", one)).collect()),
         ("ipaddr", _) => each("address", value),
         ("user" | "client", _) if is_atom(value, "all") => Ok(vec![Vec::new()]),
         ("user" | "username", _) => each("user", value),
         ("client" | "clientid", _) => each("client", value),
-        _ => Err(format!("conditions on `{key}` are not supported")),
+        ("security_profile", _) if is_atom(value, "legacy") || is_atom(value, "hardened") => match profile {
+            Some(name) if is_atom(value, name) => Ok(vec![Vec::new()]),
+            Some(_) => Ok(Vec::new()),
+            None => Err("the security profile is not known: pass `--conf` and `--from-version`".to_owned()),
+        },
+        ("client_attr" | "zone" | "listener", _) => Err(format!("conditions on `{key}` are not supported")),
+        _ => Err(UNKNOWN_TERM.to_owned()),
     }
 }
 
@@ -290,9 +301,9 @@ fn read_names(term: &Term) -> Result<Vec<String>, String> {
         Term::Text(text) => return Ok(vec![text.clone()]),
         Term::Tuple(parts) => match &parts[..] {
             [re, Term::Text(pattern)] if is_atom(re, "re") => pattern,
-            _ => return Err(unsupported()),
+            _ => return Err(UNKNOWN_TERM.to_owned()),
         },
-        _ => return Err("invalid name: write \"anna\"".to_owned()),
+        _ => return Err(UNKNOWN_TERM.to_owned()),
     };
     let between = |begin, end| pattern.strip_prefix(begin)?.strip_suffix(end);
     let names: Vec<&str> = match (between("^(", ")$"), between("^", "$")) {

@@ -20,8 +20,8 @@ const DATABASES: [&str; 4] = ["mysql", "postgresql", "mongodb", "redis"];
 pub(super) struct Authentication {
     pub(super) users: Users,
     pub(super) methods: Methods,
-    /// Whether the files show that no authenticator is enabled.
-    is_absent: bool,
+    /// Whether the files show that no authenticator is enabled, and that this admits everybody.
+    is_open: bool,
 }
 
 impl Authentication {
@@ -93,11 +93,11 @@ impl Authentication {
         let is_stated = node.is_complete
             || settings.is_list("authentication")
             || settings.first("authentication.mechanism").is_some();
-        let is_absent = is_stated && chain.is_empty() && export.is_none();
+        let is_open = is_stated && chain.is_empty() && export.is_none() && !node.is_hardened;
         Ok(Self {
             users,
             methods,
-            is_absent,
+            is_open,
         })
     }
 
@@ -134,11 +134,11 @@ impl Authentication {
         }
         let methods = Methods::of_plugins(node, !users.list.is_empty(), output, findings);
         // Other plugins that authenticate are errors in the table of keys.
-        let is_absent = node.is_complete;
+        let is_open = node.is_complete;
         Ok(Self {
             users,
             methods,
-            is_absent,
+            is_open,
         })
     }
 
@@ -194,7 +194,7 @@ impl Authentication {
         match listener.get("enable_authn") {
             Some(switch) if switch.value == "quick_deny_anonymous" => AcceptedClients::Password,
             Some(switch) if !switch.flag(findings) => AcceptedClients::Unchecked,
-            _ if self.is_absent => AcceptedClients::Unchecked,
+            _ if self.is_open => AcceptedClients::Unchecked,
             _ => AcceptedClients::Password,
         }
     }
@@ -214,7 +214,7 @@ impl Authentication {
         {
             Some(_) if is_anonymous => Ok(AcceptedClients::Unchecked),
             Some(bypass) => Err((Some(bypass), "admits no client without `allow_anonymous`")),
-            None if is_anonymous && self.is_absent => Ok(AcceptedClients::PasswordOrAnonymous),
+            None if is_anonymous && self.is_open => Ok(AcceptedClients::PasswordOrAnonymous),
             None => Ok(AcceptedClients::Password),
         }
     }

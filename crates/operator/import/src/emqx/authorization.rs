@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::super::findings::{Findings, SourceLine};
-use super::super::rules_text::{Action, RulesText};
+use super::super::rules_text::{Action, RulesText, with_dollar_topics};
 use super::acl::{self, Rule, Topic};
 use super::installation::Installation;
 use super::listeners::Listener;
-use super::topic_service;
 use super::users::Users;
 use super::version_4::ACL_MODULE;
+use super::{profile, topic_service};
 
 /// Levels that replace the `#` of a denied exact filter. With many, filters such as `+/state` do
 /// not match the result.
@@ -42,7 +42,7 @@ impl Authorization {
             _ => acl,
         };
         let mut rules = match path {
-            Some(path) => acl::convert(path, &text_file::read(path)?, is_version_4, findings)?,
+            Some(path) => acl::convert(path, is_version_4, node.and_then(profile::name), findings)?,
             None => Vec::new(),
         };
         let file = acl.or(node.map(|node| &*node.main.file)).unwrap_or(Path::new(""));
@@ -50,20 +50,14 @@ impl Authorization {
         match rules.iter().position(Rule::decides_everything) {
             Some(last) => rules.truncate(last + 1),
             None => {
-                if node.is_none() {
-                    let text = "not known without `--conf`, so operations without a matching rule are denied";
-                    findings.warning(&place, "no_match", text);
-                } else if allows_rest
-                    && node
-                        .and_then(|node| topic_service::source(node, findings))
-                        .is_none()
-                {
-                    let text = "operations without a matching rule are allowed, as before: delete the last \
-                                lines of `rules` to deny them";
-                    findings.note(&place, "no_match", text);
+                if !is_missing {
+                    report_unmatched(node, allows_rest, &place, findings);
                 }
                 rules.push(Rule::for_everything(allows_rest, Vec::new(), place));
             }
+        }
+        if node.is_some_and(|node| node.is_hardened) {
+            report_unfit_names(&rules, findings);
         }
         Ok(Self {
             rules,
@@ -192,6 +186,36 @@ fn file_source(node: &Installation, acl: Option<&Path>, findings: &mut Findings)
     }
 }
 
+/// Reports the decision for operations without a matching rule, if it is a guess or allows them.
+fn report_unmatched(node: Option<&Installation>, allows: bool, place: &SourceLine, findings: &mut Findings) {
+    let Some(node) = node else {
+        let text = "not known without `--conf`, so operations without a matching rule are denied";
+        return findings.warning(place, "no_match", text);
+    };
+    if !node.is_version_4 && node.version.is_none() && node.settings.get("authorization.no_match").is_none() {
+        let text = "not set, so operations without a matching rule are denied, as in EMQX 6. EMQX 5 allows \
+                    them: pass its version as `--from-version`";
+        findings.warning(place, "no_match", text);
+    } else if allows && topic_service::source(node, findings).is_none() {
+        let text = "operations without a matching rule are allowed, as before: delete the last lines of \
+                    `rules` to deny them";
+        findings.note(place, "no_match", text);
+    }
+}
+
+/// Reports the rules with a placeholder that a permission follows. The profile `hardened`
+/// denies if it cannot fill one in.
+fn report_unfit_names(rules: &[Rule], findings: &mut Findings) {
+    let last = rules.iter().rposition(|rule| rule.allows).unwrap_or(0);
+    for rule in &rules[..last] {
+        if matches!(&rule.topic, Topic::Filter(filter) if filter.contains("${")) {
+            let text =
+                "if a client lacks this name, or has `/`, `+` or `#` in it, later rules now apply to it";
+            findings.warning(&rule.place, "", text);
+        }
+    }
+}
+
 /// Whether operations without a matching rule are allowed. That is the default only in EMQX 5.
 fn allows_unmatched(node: &Installation, listeners: &[Listener<'_>], findings: &mut Findings) -> bool {
     let settings: Vec<_> = if node.is_version_4 {
@@ -202,9 +226,10 @@ fn allows_unmatched(node: &Installation, listeners: &[Listener<'_>], findings: &
     } else {
         vec![node.settings.get("authorization.no_match")]
     };
+    let by_default = !node.is_version_4 && node.version.is_some_and(|version| version.0 == 5);
     let mut allows = true;
     for setting in &settings {
-        allows &= setting.map_or(!node.is_version_4, |setting| setting.value == "allow");
+        allows &= setting.map_or(by_default, |setting| setting.value == "allow");
     }
     for setting in settings.into_iter().flatten() {
         match setting.value.as_str() {
@@ -223,6 +248,10 @@ fn allows_unmatched(node: &Installation, listeners: &[Listener<'_>], findings: &
 /// Writes a rule as one or more lines. `later` are the rules behind it.
 fn write(rule: &Rule, later: &[Rule], text: &mut RulesText, findings: &mut Findings) {
     let mut lines = Vec::new();
+    let allowed = later.iter().filter_map(|rule| match &rule.topic {
+        Topic::Filter(filter) if rule.allows => Some(filter.as_str()),
+        _ => None,
+    });
     match &rule.topic {
         Topic::All if rule.allows && rule.action == Action::Publish => {
             lines.push((rule.action, "#".to_owned()))
@@ -231,10 +260,10 @@ fn write(rule: &Rule, later: &[Rule], text: &mut RulesText, findings: &mut Findi
             (rule.action, "#".to_owned()),
             (Action::Subscribe, "$SYS/#".to_owned()),
         ]),
-        Topic::All => lines.extend(with_dollar_topics("#", later).map(|filter| (rule.action, filter))),
+        Topic::All => lines.extend(with_dollar_topics("#", allowed).map(|filter| (rule.action, filter))),
         Topic::Filter(filter) if rule.allows => lines.push((rule.action, filter.clone())),
         Topic::Filter(filter) => {
-            lines.extend(with_dollar_topics(filter, later).map(|filter| (rule.action, filter)));
+            lines.extend(with_dollar_topics(filter, allowed).map(|filter| (rule.action, filter)));
             let is_partial = !filter.starts_with(['$', '#']) && later.iter().any(|later| later.allows);
             if is_partial && rule.action != Action::Publish {
                 let text = "wider filters that include a denied topic are refused too; EMQX accepts them: see \
@@ -257,29 +286,4 @@ fn write(rule: &Rule, later: &[Rule], text: &mut RulesText, findings: &mut Findi
             acl::leave_out(rule.allows, &rule.place, &problem.to_string(), findings);
         }
     }
-}
-
-/// A denied filter, and its variants for the `$` topics that could be allowed later. In most
-/// versions of EMQX, a wildcard at the start of a rule includes those.
-fn with_dollar_topics(filter: &str, later: &[Rule]) -> impl Iterator<Item = String> {
-    let mut filters = vec![filter.to_owned()];
-    let rest = if filter == "#" {
-        Some("/#")
-    } else {
-        filter.strip_prefix('+')
-    };
-    if let Some(rest) = rest {
-        let allowed = later
-            .iter()
-            .filter(|rule| rule.allows)
-            .filter_map(|rule| match &rule.topic {
-                Topic::Filter(filter) => filter.split('/').next().filter(|root| root.starts_with('$')),
-                _ => None,
-            });
-        let roots = allowed.filter(|root| !root.starts_with("${")).chain(["$SYS"]);
-        filters.extend(roots.map(|root| format!("{root}{rest}")));
-        filters[1..].sort();
-        filters.dedup();
-    }
-    filters.into_iter()
 }

@@ -9,7 +9,8 @@ use super::super::findings::{Findings, SourceLine};
 use super::hocon::{self, Statement};
 use super::settings::{LIST, Setting, Settings};
 use super::variables::{Overrides, Variables};
-use super::{keys, version_4};
+use super::{keys, profile, version_4};
+use crate::version::Version;
 
 /// Maximum depth of includes. Ends a cycle.
 pub(super) const INCLUDES_MAX: usize = 16;
@@ -21,6 +22,10 @@ pub(super) struct Installation {
     /// The file named by `--conf`.
     pub(super) main: SourceLine,
     pub(super) is_version_4: bool,
+    /// The version that `--from-version` names.
+    pub(super) version: Option<Version>,
+    /// Whether the defaults of the security profile `hardened` apply.
+    pub(super) is_hardened: bool,
     /// Whether the file with the changes made at run time was read: `cluster.hocon`, or
     /// `loaded_plugins` in EMQX 4. Without it, authentication may be configured unseen.
     pub(super) is_complete: bool,
@@ -39,7 +44,8 @@ impl Installation {
     /// Reads `emqx.conf` or `cluster.hocon`, and the files that belong to it. Adds the variables.
     pub(super) fn read(
         conf: &Path,
-        variables: &Variables,
+        version: Option<Version>,
+        mut variables: Variables,
         check: Check,
         findings: &mut Findings,
     ) -> anyhow::Result<Self> {
@@ -55,16 +61,20 @@ impl Installation {
             folders: Folders { etc },
             main: SourceLine::new(conf, 0),
             is_version_4: version_4::is_its_format(&text),
+            version,
+            is_hardened: false,
             is_complete: false,
             missing_includes: Vec::new(),
             check,
         };
+        variables.add_boot_file(&node.folders.etc.join("emqx.env"), findings)?;
         let overrides = variables.overrides(node.is_version_4, findings);
         if node.is_version_4 {
             version_4::read(&mut node, conf, &overrides, findings)?;
         } else {
             node.read_layers(conf, &overrides, findings)?;
         }
+        node.is_hardened = profile::is_hardened(&node, findings);
         findings.note(&node.main, "", variables.summary());
         let text = "bans are in the database of EMQX, and are not imported";
         findings.note(&node.main, "", text);

@@ -1,6 +1,6 @@
 //! Converts an authenticator for JSON Web Tokens.
 
-use access::jwt::KeySet;
+use access::jwt::{ANY_AUDIENCE, KeySet};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
@@ -16,7 +16,6 @@ pub(super) fn convert(source: &Object<'_>, output: &mut Output, findings: &mut F
         ("from", "password"),
         ("acl_claim_name", "acl"),
         ("signature_format", "raw"),
-        ("on_missing_jwt", "ignore"),
     ] {
         ensure!(
             source.value(key).is_none_or(|value| value == only),
@@ -24,6 +23,10 @@ pub(super) fn convert(source: &Object<'_>, output: &mut Output, findings: &mut F
         );
     }
     let mut lines = claims(source)?;
+    // EMQX ignores `aud` unless `verify_claims` names it.
+    if lines.get("jwt_audience").is_none() {
+        lines.set("jwt_audience", ANY_AUDIENCE);
+    }
     let files = key_files(source)?;
     let mut keys = KeySet::default();
     for text in &files {
@@ -61,7 +64,9 @@ pub(super) fn convert(source: &Object<'_>, output: &mut Output, findings: &mut F
             .unwrap_or(milliseconds(interval).unwrap_or(0) / 1000);
         output.seconds("auth", "jwt_keys_interval", seconds);
     }
-    source.dismiss_tuning("refresh_interval disconnect_after_expire headers.Accept headers.accept");
+    source.dismiss_tuning(
+        "refresh_interval max_fail_count disconnect_after_expire headers.Accept headers.accept",
+    );
     let text = "check your tokens: they need `exp`, a user name in `auth.jwt_user_claim` (by default `sub`), \
                 and one of `auth.jwt_algorithms`. Connections end with their token, and `is_superuser` is ignored";
     source.warn(text, findings);
@@ -129,7 +134,7 @@ fn claims(source: &Object<'_>) -> Result<Lines> {
         };
         match name {
             "iss" if is_fixed => lines.set("jwt_issuer", expected),
-            "aud" if is_fixed => lines.set("jwt_audience", expected),
+            "aud" if is_fixed && expected != ANY_AUDIENCE => lines.set("jwt_audience", expected),
             _ if expected == user && lines.get("jwt_user_claim").is_none() => {
                 lines.set("jwt_user_claim", name)
             }

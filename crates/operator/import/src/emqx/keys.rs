@@ -15,7 +15,9 @@ struct UnsupportedKeys {
 }
 
 /// Values that turn a feature off. A listed key with one of them is only noted.
-const OFF: [&str; 7] = ["false", "off", "disabled", "none", "infinity", "", LIST];
+const OFF: [&str; 8] = [
+    "false", "off", "disable", "disabled", "none", "infinity", "", LIST,
+];
 
 /// Last parts of keys that tune sessions, and so decide on no login or topic wherever they stand.
 const SESSION_TUNING: &str = "max_mqueue_len mqueue_store_qos0 mqueue_priorities mqueue_default_priority \
@@ -55,7 +57,10 @@ const GROUPS: &[UnsupportedKeys] = &[
                broker.sys_heartbeat broker.shared_dispatch_ack_enabled mqtt.enable_stats mqtt.enable_ban \
                mqtt.force_gc_policy mqtt.hibernate_after mqtt.conn_congestion mqtt.latency_samples \
                mqtt.tcp_keepalive mqtt.keepalive_check_interval banned rule_engine.ignore_sys_message \
-               rule_engine.jq_function_default_timeout rule_engine.jq_implementation_module",
+               rule_engine.jq_function_default_timeout rule_engine.jq_implementation_module L.tcp_backend \
+               L.allow_log_packet_data_from mqtt.minor_gc_after mqtt.minor_gc_every durable_timers \
+               *.builtin_record_count_refresh_interval retainer.max_dispatcher_queue_length \
+               retainer.reindex_delivery_action",
         text: "not converted: tuning that has no counterpart, and restricts no client",
     },
     UnsupportedKeys {
@@ -78,7 +83,8 @@ const GROUPS: &[UnsupportedKeys] = &[
                retainer.stop_publish_clear_msg retainer.allow_never_expire loaded.emqx_retainer \
                loaded.emqx_mod_presence flapping_detect_policy flapping_detect.window_time \
                flapping_detect.max_count flapping_detect.ban_time delayed.max_delayed_messages \
-               psk_authentication.init_file psk_authentication.separator psk_authentication.chunk_size",
+               psk_authentication.init_file psk_authentication.separator psk_authentication.chunk_size \
+               authorization.include_mountpoint authorization.topic_template_allow *.ignore_backend_failures",
         text: "not converted: see the table in `docs/reference/import.md` for the differences",
     },
     UnsupportedKeys {
@@ -90,7 +96,9 @@ const GROUPS: &[UnsupportedKeys] = &[
         severity: Warning,
         keys: "L.websocket.max_frame_size L.limiter L.rate_limit L.max_conn_burst L.messages_burst \
                L.bytes_burst limiter mqtt.limiter mqtt.quota flapping_detect.enable mqtt.enable_flapping_detect \
-               retainer.max_payload_size",
+               retainer.max_payload_size flapping_detect.by_clientid flapping_detect.by_username \
+               flapping_detect.by_peerhost mqtt.max_connect_packet_size mqtt.max_connect_user_properties \
+               mqtt.max_session_expiry_interval mqtt.subscription_max_qos_rules",
         text: "this limit is not converted: see `[limits]` in `docs/reference/configuration.md`",
     },
     UnsupportedKeys {
@@ -102,7 +110,7 @@ const GROUPS: &[UnsupportedKeys] = &[
     },
     UnsupportedKeys {
         severity: Warning,
-        keys: "schema_registry gateway file_transfer \
+        keys: "schema_registry gateway file_transfer mq streams ai mqtt.subscription_message_filter \
                auto_subscribe psk_authentication.enable L.psk_ciphers L.enable_ocsp_stapling \
                L.ssl_options.ocsp.enable_ocsp_stapling mqtt.exclusive_subscription mqtt.ignore_loop_deliver \
                mqtt.upgrade_qos mqtt.mqueue_priorities mqtt.message_expiry_interval mqtt.client_attrs_init \
@@ -123,8 +131,8 @@ const GROUPS: &[UnsupportedKeys] = &[
     UnsupportedKeys {
         severity: Error,
         keys: "exhook plugins.states rewrite schema_validation message_transformation multi_tenancy \
-               mqtt.clientid_override authorization.include_mountpoint authorization.ignore_backend_failures \
-               special_auth_module alias_enrichment_module loaded.*",
+               mqtt.clientid_override mqtt.namespace_as_mountpoint authentication.*.allowed_hosts \
+               authorization.sources.*.allowed_hosts special_auth_module alias_enrichment_module loaded.*",
         text: "not supported, and it can restrict clients: replace it with access rules or `[auth.http]`, \
                and remove it from a copy of the file",
     },

@@ -122,12 +122,13 @@ impl<'a> Listener<'a> {
 
     fn transport(&mut self, protocol: &str, port: u16, findings: &mut Findings) -> Result<(), Obstacle<'a>> {
         self.check_restrictions()?;
-        let address = match self.get("bind") {
+        let (host, port) = match self.get("bind") {
             Some(bind) => {
                 address(&bind.value).ok_or((Some(bind), "write a port, or an IP address with a port"))?
             }
-            None => SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)),
+            None => (None, port),
         };
+        let address = SocketAddr::new(host.map_or_else(|| self.default_host(findings), Ok)?, port);
         self.lines.set("protocol", protocol);
         self.lines.set("bind", address.to_string());
         if ["tls", "wss"].contains(&protocol) {
@@ -147,6 +148,26 @@ impl<'a> Listener<'a> {
             findings.warning(&proxy.place, &proxy.key, text);
         }
         Ok(())
+    }
+
+    /// The address of a listener whose `bind` names none.
+    fn default_host(&self, findings: &mut Findings) -> Result<IpAddr, Obstacle<'a>> {
+        let key = "node.default_listener_address";
+        let setting = self.node.settings.get(key);
+        match setting.map(|setting| setting.value.as_str()) {
+            None if self.node.is_hardened => {
+                let text = "not set, so listeners without an address serve only this machine. The image of EMQX \
+                            sets it as it starts: for that, add `EMQX_NODE__DEFAULT_LISTENER_ADDRESS=all`";
+                findings.warning(&self.node.main, key, text);
+                Ok(Ipv4Addr::LOCALHOST.into())
+            }
+            None | Some("all") => Ok(Ipv4Addr::UNSPECIFIED.into()),
+            Some("loopback") => Ok(Ipv4Addr::LOCALHOST.into()),
+            Some(host) => host
+                .parse()
+                .ok()
+                .ok_or((setting, "write an IP address instead of a name")),
+        }
     }
 
     fn check_restrictions(&self) -> Result<(), Obstacle<'a>> {
@@ -284,12 +305,12 @@ impl<'a> Listener<'a> {
 }
 
 /// Parses `1883`, `:1883` or `ADDRESS:1883`. An IPv6 address may lack its brackets.
-fn address(bind: &str) -> Option<SocketAddr> {
+fn address(bind: &str) -> Option<(Option<IpAddr>, u16)> {
     let (host, port) = bind.rsplit_once(':').unwrap_or(("", bind));
-    let host: IpAddr = match host.trim_matches(['[', ']']) {
-        "" => Ipv4Addr::UNSPECIFIED.into(),
-        "localhost" => Ipv4Addr::LOCALHOST.into(),
-        host => host.parse().ok()?,
+    let host = match host.trim_matches(['[', ']']) {
+        "" => None,
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        host => Some(host.parse().ok()?),
     };
-    Some(SocketAddr::new(host, port.parse().ok()?))
+    Some((host, port.parse().ok()?))
 }

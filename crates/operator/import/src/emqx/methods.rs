@@ -40,7 +40,7 @@ impl Methods {
         self.order.push(method);
         for (place, path) in self.gaps.drain(..) {
             let text = "not fully converted, and it can refuse clients that a later method admits: resolve \
-                        its warning, or remove it from a copy of the file";
+                        its warning, or remove one of the two from a copy of the file";
             findings.error(&place, &path, text);
         }
     }
@@ -77,6 +77,10 @@ impl Methods {
                 "configure `[auth.http]`, or export its users for `--users`"
             )),
         };
+        // By default, a token authenticator passes on every client whose password is not its token.
+        let on_failure = Object::new(source.node, "authentication_settings").value("ignore_backend_failures");
+        let is_final = source.value("on_missing_jwt") == Some("deny") || on_failure == Some("false");
+        let passes_on = method == "jwt" && !is_final && !source.node.is_hardened;
         if let Err(problem) = converted {
             let text = format!("not converted, so its clients cannot log in: {problem}");
             match source.node.settings.variables_below(&source.path).first() {
@@ -84,8 +88,7 @@ impl Methods {
                 None => source.warn(text, findings),
             }
             source.node.settings.dismiss(&source.path);
-            // A token authenticator passes on every client whose password is not its token.
-            if method != "jwt" {
+            if !passes_on {
                 self.gaps.push((source.place().clone(), source.path.clone()));
             }
             return;
@@ -96,6 +99,9 @@ impl Methods {
             source.warn(text, findings);
         }
         self.add(method, findings);
+        if method == "jwt" && !passes_on {
+            self.gaps.push((source.place().clone(), source.path.clone()));
+        }
     }
 
     /// Converts the plugins of EMQX 4. A failure is an error, since anonymous clients may follow.

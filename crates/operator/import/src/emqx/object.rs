@@ -9,7 +9,8 @@ use crate::findings::{Findings, SourceLine};
 
 /// Keys that only tune a connection to another server, or describe it.
 const TUNING: &str = "connect_timeout request_timeout pool pool_size pool_type enable_pipelining \
-    max_inactive max_retries retry_interval resource_opts ssl description tags created_at last_modified_at";
+    hostname_resolution max_inactive max_retries retry_interval resource_opts ssl description tags \
+    created_at last_modified_at";
 /// The CA certificates of Debian and Flotilla's image, of Red Hat, and of macOS.
 pub(crate) const SYSTEM_CAS: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",

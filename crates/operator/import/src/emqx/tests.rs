@@ -6,6 +6,7 @@ mod logins;
 mod passwords;
 mod rules;
 mod variables;
+mod versions;
 
 use access::Principal;
 use access::password::PasswordFile;
@@ -32,7 +33,7 @@ struct Imported {
 
 /// Imports `etc/emqx.conf` among further files. The file `users` is passed as `--users`, and
 /// `env` as `--env-file`. By default, `etc/acl.conf` allows everything.
-fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
+fn try_import_from(version: Option<Version>, conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
     let home = tempfile::tempdir()?;
     let defaults = [("etc/emqx.conf", conf), ("etc/acl.conf", "{allow, all}.")];
     for (name, text) in defaults.iter().chain(files) {
@@ -48,6 +49,7 @@ fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
             conf: Some(&conf),
             users: users.exists().then_some(&users),
             env_file: env_file.exists().then_some(&env_file),
+            version,
             ..Files::default()
         },
         Destination::Folder,
@@ -61,6 +63,12 @@ fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
         findings,
         worst,
     })
+}
+
+/// Imports the files of EMQX 5, or those of EMQX 4, which need no version.
+fn try_import(conf: &str, files: &[(&str, &str)]) -> anyhow::Result<Imported> {
+    let version = (!version_4::is_its_format(conf)).then_some(Version(5, 8));
+    try_import_from(version, conf, files)
 }
 
 fn imported(conf: &str, files: &[(&str, &str)]) -> Imported {

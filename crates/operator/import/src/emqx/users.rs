@@ -17,6 +17,9 @@ use super::hashes::{self, Algorithm};
 const COLUMNS: [&str; 5] = ["user_id", "password", "password_hash", "salt", "is_superuser"];
 /// Parts of an export of EMQX 4 that concern no client.
 const OPERATORS_PARTS: [&str; 4] = ["version", "date", "apps", "users"];
+/// Fields of a user in that export.
+const FIELDS_4: [&str; 4] = ["login", "type", "password", "created_at"];
+const UNKNOWN_FIELD: &str = "unknown field, so it may restrict users: remove it from a copy of the file";
 /// Length of the salt before each hash in the database of EMQX 4.
 const SALT_BYTES_4: usize = 4;
 
@@ -101,8 +104,7 @@ impl Users {
                 !COLUMNS.contains(&column.as_str()) && !value.is_empty()
             };
             for (column, _) in row.values.iter().filter(is_unknown) {
-                let text = "unknown column, so it may restrict users: remove it from a copy of the file";
-                findings.error(&file, column, text);
+                findings.error(&file, column, UNKNOWN_FIELD);
             }
             let name = value(&row, "user_id").unwrap_or_default();
             let place = SourceLine::new(path, row.line);
@@ -147,6 +149,10 @@ impl Users {
                             let text =
                                 "only users of the type `username` of EMQX 4.3 and later are supported";
                             findings.error(&place, name, text);
+                        }
+                        let fields = user.as_object().into_iter().flat_map(Map::keys);
+                        for field in fields.filter(|field| !FIELDS_4.contains(&field.as_str())) {
+                            findings.error(&place, field, UNKNOWN_FIELD);
                         }
                         let secret = user["password"].as_str().unwrap_or_default();
                         self.add(name, hash_of_version_4(secret, algorithm), &place, findings);

@@ -12,7 +12,11 @@ use crate::findings::{Findings, SourceLine};
 
 pub(super) const PREFIX: &str = "EMQX_";
 /// Parts of the names without `__` that can restrict clients.
-const RESTRICTING: [&str; 6] = ["AUTH", "ACL", "ANONYMOUS", "LOADED", "MODULE", "MAX_PACKET_SIZE"];
+const RESTRICTING: &str = "AUTH ACL ANONYMOUS LOADED MODULE MAX_PACKET_SIZE SECURITY_PROFILE";
+/// Names that the start scripts and images of EMQX use for the process itself.
+const OF_SCRIPTS: &str = "NAME HOST NODE_NAME NODE_COOKIE HOME ETC_DIR LOG_DIR DEFAULT_LOG_HANDLER VERSION \
+    DESCRIPTION REL_FORM CONSOLE_FLAVOR SSL_DIST_OPTFILE START_MODE START_DAEMON_MODE WAIT_FOR_START \
+    WAIT_FOR_STOP LICENSE_CONF";
 /// Paths at which a text would erase the checks of the files. The same holds for their items.
 const CHECKS: [&str; 3] = ["authentication", "authorization", "authorization.sources"];
 
@@ -76,6 +80,43 @@ impl Variables {
         Ok(variables)
     }
 
+    /// Adds `etc/emqx.env`, if there is one. The start script runs it, so it overrides the others.
+    pub(super) fn add_boot_file(&mut self, file: &Path, findings: &mut Findings) -> anyhow::Result<()> {
+        if !file.exists() {
+            return Ok(());
+        }
+        for (number, line) in text_file::lines(&text_file::read(file)?) {
+            let line = line.trim();
+            let place = SourceLine::new(file, number);
+            if let Some((name, value)) = self.shell_assignment(line) {
+                self.add(name, &value, place);
+            } else if !line.is_empty() && !line.starts_with('#') {
+                findings.error(
+                    &place,
+                    "",
+                    "write `NAME=value` with a plain value, in a copy of the file",
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Evaluates `NAME=value` or `NAME="${NAME:-default}"`. `None`: it needs a shell.
+    fn shell_assignment<'a>(&self, line: &'a str) -> Option<(&'a str, String)> {
+        let (name, value) = assignment(line)?;
+        let mut value = value.trim_matches('"');
+        if let Some(default) = value.strip_prefix(&format!("${{{name}:-")) {
+            value = match self.0.get(name) {
+                Some(inherited) if !inherited.value.is_empty() => {
+                    return Some((name, inherited.value.clone()));
+                }
+                _ => default.strip_suffix('}')?,
+            };
+        }
+        let is_plain = !value.contains(['$', '`', '\\', '"', '\'', '#', ';']);
+        is_plain.then(|| (name, value.to_owned()))
+    }
+
     fn add(&mut self, name: &str, value: &str, place: SourceLine) {
         if name.starts_with(PREFIX) {
             let variable = Variable {
@@ -99,7 +140,7 @@ impl Variables {
 
     /// Reports the variables that may restrict clients, for an import of only users or rules.
     pub(super) fn report_without_configuration(&self, findings: &mut Findings) {
-        for variable in self.0.values().filter(|variable| variable.is_setting()) {
+        for variable in self.0.values().filter(|variable| !variable.is_harmless()) {
             let key = variable.key();
             if !keys::is_unrelated_to_access(&key) && !key.starts_with("node.") {
                 let text = "may restrict clients: pass `emqx.conf` as `--conf` to convert it, or unset it";
@@ -112,9 +153,12 @@ impl Variables {
     pub(super) fn overrides(&self, is_version_4: bool, findings: &mut Findings) -> Overrides {
         let mut changes = Vec::new();
         for variable in self.0.values() {
-            if !variable.is_setting() {
+            if variable.is_harmless() {
                 let text = "not converted: they describe the node or its container";
                 findings.note(&variable.place, &variable.name, text);
+            } else if !variable.is_setting() {
+                let text = "unknown, so it may restrict clients: check its effect, and unset it";
+                findings.error(&variable.place, &variable.name, text);
             } else if is_version_4 {
                 changes.extend(variable.changes_in_version_4());
             } else if let Some(restricts) = variable.restricts_version_4() {
@@ -142,11 +186,27 @@ impl Overrides {
 }
 
 impl Variable {
-    /// Whether it belongs to the configuration. Start scripts and Kubernetes use the prefix, too.
+    /// Whether it belongs to the configuration.
     fn is_setting(&self) -> bool {
-        self.name.contains("__")
+        let has_form = self.name.contains("__")
             || self.value.trim_start_matches([' ', '"']).starts_with(['{', '['])
-            || RESTRICTING.iter().any(|part| self.name.contains(part))
+            || RESTRICTING.split(' ').any(|part| self.name.contains(part));
+        has_form && !self.is_harmless()
+    }
+
+    /// Whether it is one of a start script, or the address of a Kubernetes service named `emqx…`.
+    fn is_harmless(&self) -> bool {
+        let name = &self.name[PREFIX.len()..];
+        let words: Vec<&str> = name.split('_').collect();
+        let is_service = name.ends_with("SERVICE_HOST")
+            || name.contains("SERVICE_PORT")
+            || (name.ends_with("PORT") && self.value.contains("://"))
+            || words
+                .windows(3)
+                .any(|part| matches!(part, ["PORT", _, "TCP" | "UDP"]));
+        (is_service && !name.contains("__"))
+            || OF_SCRIPTS.split_whitespace().any(|known| known == name)
+            || (name == "FEATURES" && self.value == "FULL")
     }
 
     /// The key as a file would have it: `EMQX_A__02__B_C` is `a.2.b_c`.

@@ -15,14 +15,12 @@ pub(super) struct Security {
     pub(super) acl_file: Option<NamedFile>,
     /// The data file of the dynamic security plugin, with users and rules.
     pub(super) dynamic_security: Option<NamedFile>,
-    /// The line that loads that plugin. Its options follow.
-    pub(super) plugin: Option<SourceLine>,
     pub(super) go_auth: Option<GoAuth>,
 }
 
 impl Security {
     pub(super) fn checks_passwords(&self) -> bool {
-        self.password_file.is_some() || self.plugin.is_some() || self.go_auth.is_some()
+        self.password_file.is_some() || self.dynamic_security.is_some() || self.go_auth.is_some()
     }
 }
 
@@ -56,7 +54,13 @@ impl Import {
             &mut self.security
         };
         match line.key {
-            "allow_anonymous" => security.allow_anonymous = Some(line.boolean()?),
+            "allow_anonymous" => {
+                security.allow_anonymous = Some(line.boolean()?);
+                // It is the same setting as `listener_allow_anonymous` then: the later line wins.
+                if self.per_listener {
+                    self.listeners[listener].allows_anonymous = None;
+                }
+            }
             "password_file" | "acl_file" => {
                 let named = NamedFile {
                     place: line.place.clone(),
@@ -79,31 +83,14 @@ impl Import {
             }
             "use_username_as_clientid" => {
                 if line.boolean()? {
+                    self.listeners[listener].needs_user_name = true;
                     self.output.section("auth").set("client_ids", "user");
                     let text = "mosquitto replaces the client id by the user name; Flotilla \
                                 refuses clients whose client id differs from it";
                     self.findings.warning(&line.place, line.key, text);
                 }
             }
-            "plugin" | "auth_plugin" | "global_plugin" if is_plugin(line, "mosquitto_dynamic_security") => {
-                security.plugin = Some(line.place.clone());
-            }
-            "plugin" | "auth_plugin" if is_go_auth(line) && security.go_auth.is_none() => {
-                security.go_auth = Some(GoAuth::begin(line));
-            }
-            "plugin" | "auth_plugin" | "global_plugin" | "plugin_load" => self.plugin(line),
-            "plugin_opt_config_file" | "auth_opt_config_file" if security.plugin.is_some() => {
-                security.dynamic_security = Some(NamedFile {
-                    place: line.place.clone(),
-                    path: paths::access_file(line, &self.main)?,
-                });
-            }
-            key if key.starts_with("plugin_opt_") || key.starts_with("auth_opt_") => {
-                if let Some(go_auth) = &mut security.go_auth {
-                    go_auth.take(line);
-                }
-            }
-            _ => return Ok(false),
+            _ => return self.read_plugin(line, listener),
         }
         Ok(true)
     }
@@ -114,33 +101,12 @@ impl Import {
             .iter()
             .map(|one| &one.security)
             .chain([&self.security]);
-        if is_on != self.per_listener && all.any(|security| *security != Security::default()) {
-            return Err("move it above the options for users and rules, which would be lost".to_owned());
+        let is_late = all.any(|security| *security != Security::default())
+            || self.plugins.iter().any(|plugin| plugin.name.is_none());
+        if is_on != self.per_listener && (is_late || self.per_listener) {
+            return Err("set it once, above the options for users and rules, which would be lost".to_owned());
         }
         self.per_listener = is_on;
         Ok(())
     }
-
-    fn plugin(&mut self, line: &Line<'_>) {
-        if is_plugin(line, "mosquitto_persist") {
-            return;
-        }
-        let text = "this plugin cannot be converted: use `auth.jwt_keys` or `[auth.http]` \
-                    and access rules instead. To import the rest, remove this line from a copy of \
-                    the file";
-        self.findings.error(&line.place, line.key, text);
-    }
-}
-
-/// Whether the name of the plugin's file begins like this. Its directories say nothing about it.
-fn is_plugin(line: &Line<'_>, name: &str) -> bool {
-    file_name(line).starts_with(name)
-}
-
-fn is_go_auth(line: &Line<'_>) -> bool {
-    file_name(line).replace('_', "-").contains("go-auth")
-}
-
-fn file_name<'a>(line: &Line<'a>) -> &'a str {
-    line.text().rsplit(['/', '\\']).next().unwrap_or_default()
 }

@@ -11,15 +11,20 @@ use serde::Deserialize;
 use super::super::findings::{Findings, LineFinder, Severity, SourceLine};
 use super::super::output::{Output, User};
 use super::super::rules_text::{Action, RulesText, Unwritable};
+use super::super::version::Version;
+use super::{VERSION_2_1, files};
 
 mod decisions;
 
 use decisions::Decisions;
 
-/// The parts of the file that matter for users and permissions.
+/// The file. An unknown field is an error, and those that begin with `_` here restrict no client.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 struct File {
+    /// Written since mosquitto 2.1.
+    #[serde(rename = "changeIndex")]
+    change_index: Option<i64>,
     clients: Vec<Client>,
     groups: Vec<ClientGroup>,
     roles: Vec<Role>,
@@ -30,6 +35,7 @@ struct File {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Client {
     username: String,
     #[serde(default)]
@@ -43,36 +49,51 @@ struct Client {
     iterations: Option<u32>,
     #[serde(default)]
     roles: Vec<Ranked>,
-    #[serde(default)]
-    groups: Vec<Ranked>,
+    #[serde(rename = "textname")]
+    _name: Option<String>,
+    #[serde(rename = "textdescription")]
+    _description: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct ClientGroup {
     groupname: String,
     #[serde(default)]
     roles: Vec<Ranked>,
     #[serde(default)]
     clients: Vec<Ranked>,
+    #[serde(rename = "textname")]
+    _name: Option<String>,
+    #[serde(rename = "textdescription")]
+    _description: Option<String>,
 }
 
-/// Reference to a role, group or client by name, with its priority among the others.
+/// Reference to a role or client by name, with its priority among the others.
 #[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Ranked {
-    #[serde(alias = "rolename", alias = "groupname", alias = "username")]
+    #[serde(alias = "rolename", alias = "username")]
     name: String,
     #[serde(default = "lowest")]
     priority: i64,
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Role {
     rolename: String,
     #[serde(default)]
     acls: Vec<Acl>,
+    allowwildcardsubs: Option<bool>,
+    #[serde(rename = "textname")]
+    _name: Option<String>,
+    #[serde(rename = "textdescription")]
+    _description: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Acl {
     acltype: String,
     topic: String,
@@ -83,11 +104,13 @@ struct Acl {
 }
 
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct DefaultAccess {
     publish_client_send: bool,
     publish_client_receive: bool,
     subscribe: bool,
+    #[serde(rename = "unsubscribe")]
+    _unsubscribe: bool,
 }
 
 fn lowest() -> i64 {
@@ -98,9 +121,21 @@ fn lowest() -> i64 {
 ///
 /// # Errors
 /// The file cannot be read or parsed.
-pub(super) fn import(path: &Path, output: &mut Output, findings: &mut Findings) -> anyhow::Result<()> {
+pub(super) fn import(
+    path: &Path,
+    version: Option<Version>,
+    output: &mut Output,
+    findings: &mut Findings,
+) -> anyhow::Result<()> {
     let text = text_file::read(path)?;
-    let file: File = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
+    let advice = || {
+        format!(
+            "{} is not understood, so it may restrict clients: change a copy",
+            path.display()
+        )
+    };
+    let mut file: File = serde_json::from_str(&text).with_context(advice)?;
+    let fills_names = version.map_or(file.change_index.is_some(), |version| version >= VERSION_2_1);
     let mut users = Vec::new();
     let mut lines = LineFinder::new(&text);
     for client in &file.clients {
@@ -116,11 +151,9 @@ pub(super) fn import(path: &Path, output: &mut Output, findings: &mut Findings) 
             findings.warning(&place, name, text);
         }
     }
-    for role in &file.roles {
+    for role in &mut file.roles {
         let place = SourceLine::new(path, LineFinder::new(&text).find(&role.rolename));
-        for (severity, text) in role.acls.iter().filter_map(Acl::difference) {
-            findings.add(severity, &place, &role.rolename, text);
-        }
+        role.check(fills_names, &place, findings);
     }
     let rules = file.rules(&mut |name, problem| {
         let line = LineFinder::new(&text).find(name);
@@ -136,7 +169,42 @@ pub(super) fn import(path: &Path, output: &mut Output, findings: &mut Findings) 
     Ok(())
 }
 
+impl Role {
+    /// Reports what rules cannot express. Removes the ACLs whose text a rule would take for a
+    /// placeholder, although mosquitto does not.
+    fn check(&mut self, fills_names: bool, place: &SourceLine, findings: &mut Findings) {
+        if self.allowwildcardsubs == Some(false) {
+            let text = "`allowwildcardsubs: false` is not supported, so wildcards would reach all topics that a \
+                        client may read: to accept that, remove it from a copy of the file";
+            findings.error(place, &self.rolename, text);
+        }
+        for (severity, text) in self.acls.iter().filter_map(Acl::difference) {
+            findings.add(severity, place, &self.rolename, text);
+        }
+        for acl in self
+            .acls
+            .extract_if(.., |acl| acl.has_false_placeholder(fills_names))
+        {
+            let severity = if acl.allow {
+                Severity::Warning
+            } else {
+                Severity::Error
+            };
+            let text = "an ACL with `%u`, `%c` or `${` is left out. Only Mosquitto 2.1 fills in the first two, \
+                        as whole levels of a pattern: for that, pass `--from-version 2.1`";
+            findings.add(severity, place, &self.rolename, text);
+        }
+    }
+}
+
 impl Acl {
+    fn has_false_placeholder(&self, fills_names: bool) -> bool {
+        let has_name = self.topic.contains("%u") || self.topic.contains("%c");
+        let is_filled =
+            fills_names && self.acltype != "subscribeLiteral" && !files::has_name_within_level(&self.topic);
+        self.topic.contains("${") || (has_name && !is_filled)
+    }
+
     /// The finding for an ACL that no rule can express.
     fn difference(&self) -> Option<(Severity, &'static str)> {
         match self.acltype.as_str() {
@@ -262,14 +330,11 @@ impl File {
         grouped.into_iter().map(names).collect()
     }
 
-    /// The groups of a client by priority. A membership may be stored in the client or in the
-    /// group.
+    /// The groups of a client by priority.
     fn groups_of(&self, client: &Client) -> Vec<String> {
-        let mut groups = client.groups.clone();
+        let mut groups = Vec::new();
         for group in &self.groups {
-            let member = group.clients.iter().find(|member| member.name == client.username);
-            let is_known = groups.iter().any(|known| known.name == group.groupname);
-            if let Some(member) = member.filter(|_| !is_known) {
+            if let Some(member) = group.clients.iter().find(|member| member.name == client.username) {
                 groups.push(Ranked {
                     name: group.groupname.clone(),
                     priority: member.priority,

@@ -74,6 +74,19 @@ pub(super) fn rules(path: &Path, findings: &mut Findings) -> Option<String> {
     Some(rules.text("an acl_file"))
 }
 
+/// The topic of a `pattern` line.
+pub(super) fn pattern(line: &str) -> Option<&str> {
+    let (word, rest) = first_word(line);
+    (word == "pattern").then(|| access(rest).2)
+}
+
+/// Whether `%u` or `%c` shares a topic level with other text.
+pub(super) fn has_name_within_level(topic: &str) -> bool {
+    topic
+        .split('/')
+        .any(|level| level.len() > 2 && (level.contains("%u") || level.contains("%c")))
+}
+
 fn first_word(text: &str) -> (&str, &str) {
     let (word, rest) = text.trim().split_once([' ', '\t']).unwrap_or((text.trim(), ""));
     (word, rest.trim())

@@ -66,8 +66,12 @@ pub(super) fn convert(listeners: &[&Security], output: &mut Output, findings: &m
                         into a separate configuration";
             findings.error(&plugin.place, "plugin", text);
         }
-        let files = security.password_file.iter().chain(&security.acl_file);
-        for place in files.map(|file| &file.place).chain(&security.plugin) {
+        let files = [
+            &security.password_file,
+            &security.acl_file,
+            &security.dynamic_security,
+        ];
+        for place in files.into_iter().flatten().map(|file| &file.place) {
             let text =
                 "cannot be combined with mosquitto-go-auth: move these users and rules into its service";
             findings.error(place, "", text);

@@ -38,6 +38,8 @@ pub(super) struct Listener {
     pub(super) qos_max: Option<u8>,
     /// `listener_allow_anonymous`, which overrides `allow_anonymous`.
     pub(super) allows_anonymous: Option<bool>,
+    /// `use_username_as_clientid`, which refuses clients without a user name.
+    pub(super) needs_user_name: bool,
     /// Users and rules, used with `per_listener_settings`.
     pub(super) security: Security,
     /// The line that prevents the conversion, its option and the reason. The listener is left out

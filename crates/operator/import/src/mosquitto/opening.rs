@@ -7,7 +7,7 @@ use super::super::findings::{Findings, SourceLine, with_causes};
 use super::super::output::{Destination, Lines};
 use super::access::{NamedFile, Security};
 use super::listener::Listener;
-use super::{Import, dynamic_security, files, go_auth};
+use super::{Import, VERSION_2_1, dynamic_security, files, go_auth};
 
 /// A listener that can be converted.
 struct Convertible {
@@ -25,6 +25,7 @@ impl Import {
         self.set_auth_order(&mut opened);
         for one in &opened {
             self.warn_of_unauthenticated_users(one);
+            self.check_patterns(one);
         }
         self.password_files(&mut opened);
         self.acl_files(&mut opened);
@@ -53,8 +54,10 @@ impl Import {
     fn convertible_listeners(&mut self) -> Vec<Convertible> {
         let listeners = std::mem::take(&mut self.listeners);
         let is_alone = listeners.len() == 1;
+        // mosquitto admits anonymous clients by default only if it serves nothing but this machine.
+        let is_local = listeners.iter().all(|listener| !listener.has_address);
         let mut opened = Vec::new();
-        for listener in listeners {
+        for (index, listener) in listeners.into_iter().enumerate() {
             let place = match &listener.place {
                 Some(place) => place.clone(),
                 None if is_alone => SourceLine::new(&self.main, 0),
@@ -75,7 +78,9 @@ impl Import {
             } else {
                 self.security.clone()
             };
-            security.allow_anonymous = listener.allows_anonymous.or(security.allow_anonymous);
+            self.add_plugins(index, &mut security);
+            let stated = listener.allows_anonymous.or(security.allow_anonymous);
+            security.allow_anonymous = Some(stated.unwrap_or(is_local));
             opened.push(Convertible {
                 security,
                 listener,
@@ -160,7 +165,8 @@ impl Import {
             }
             _ => self.name_files(opened, "access", "mosquitto_acl", &paths),
         }
-        let has_rules = |one: &Convertible| one.security.acl_file.is_some() || one.security.plugin.is_some();
+        let has_rules =
+            |one: &Convertible| one.security.acl_file.is_some() || one.security.dynamic_security.is_some();
         if opened.iter().any(has_rules) {
             // mosquitto accepts a filter that is wider than the rules, and delivers what they
             // allow.
@@ -206,6 +212,23 @@ impl Import {
         }
     }
 
+    /// Reports the patterns whose placeholder is only a part of a level. Flotilla and mosquitto 2.0
+    /// fill it in, and 2.1 does not.
+    fn check_patterns(&mut self, one: &Convertible) {
+        let is_older = self.version.is_some_and(|version| version < VERSION_2_1);
+        let (Some(NamedFile { path, .. }), false) = (&one.security.acl_file, is_older) else {
+            return;
+        };
+        for (number, line) in text_file::lines(&text_file::read(path).unwrap_or_default()) {
+            if files::pattern(line).is_some_and(files::has_name_within_level) {
+                let text = "Mosquitto 2.1 fills in `%u` and `%c` only as a whole level, so this line has no \
+                            effect there: remove it, or pass an older version as `--from-version`";
+                self.findings
+                    .error(&SourceLine::new(path, number), "pattern", text);
+            }
+        }
+    }
+
     /// Converts the data file of the dynamic security plugin. Its users and rules apply to all
     /// listeners.
     fn dynamic_security(&mut self, opened: &[Convertible]) {
@@ -215,7 +238,10 @@ impl Import {
                 .as_ref()
                 .map(|named| named.path.clone())
         };
-        let Some(first) = opened.iter().find(|one| one.security.plugin.is_some()) else {
+        let found = opened
+            .iter()
+            .find_map(|one| Some((one, one.security.dynamic_security.as_ref()?)));
+        let Some((first, named)) = found else {
             return;
         };
         let key = "plugin";
@@ -225,40 +251,32 @@ impl Import {
             self.findings.error(&first.place, key, text);
             self.findings.error(&other.place, key, text);
         }
-        let Security {
-            password_file,
-            acl_file,
-            dynamic_security: own,
-            plugin,
-            ..
-        } = &first.security;
-        for NamedFile { place, .. } in [password_file, acl_file].into_iter().flatten() {
+        let others = [&first.security.password_file, &first.security.acl_file];
+        for NamedFile { place, .. } in others.into_iter().flatten() {
             let text = "cannot be combined with dynamic security, which has its own users and \
                         rules: move them into one place";
             self.findings.error(place, key, text);
         }
-        match own {
-            Some(named) => {
-                let read = dynamic_security::import(&named.path, &mut self.output, &mut self.findings);
-                if let Err(error) = read {
-                    self.findings.error(&named.place, key, with_causes(&error));
-                }
-            }
-            None => {
-                let place = plugin.as_ref().unwrap_or(&first.place);
-                let text = "the data file is not set: add `plugin_opt_config_file`";
-                self.findings.error(place, key, text);
-            }
+        if opened
+            .iter()
+            .any(|one| one.listener.authenticates_by_certificate())
+        {
+            let text = "a certificate that names no enabled client now gets the rights of `defaultACLAccess`";
+            self.findings.warning(&named.place, key, text);
+        }
+        let read = dynamic_security::import(&named.path, self.version, &mut self.output, &mut self.findings);
+        if let Err(error) = read {
+            self.findings.error(&named.place, key, with_causes(&error));
         }
     }
 }
 
 impl Convertible {
-    /// Whether anonymous clients are admitted. mosquitto admits them by default if there is no
-    /// `listener`, since it only serves this machine then. mosquitto-go-auth refuses them.
+    /// Whether anonymous clients are admitted. mosquitto-go-auth refuses them.
     fn is_anonymous(&self) -> bool {
         let (listener, security) = (&self.listener, &self.security);
-        security.allow_anonymous.unwrap_or(!listener.has_address)
+        security.allow_anonymous == Some(true)
+            && !(listener.needs_user_name && self.has_users())
             && !listener.authenticates_by_certificate()
             && security.go_auth.is_none()
     }

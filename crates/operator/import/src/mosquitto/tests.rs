@@ -3,6 +3,7 @@
 mod bridges;
 mod containers;
 mod login_service;
+mod versions;
 
 use std::path::PathBuf;
 
@@ -11,6 +12,8 @@ use tempfile::TempDir;
 
 use super::super::findings::{Finding, Severity};
 use super::*;
+
+const VERSION_2_0: Option<Version> = Some(Version(2, 0));
 
 /// Creates a folder with the files that the configurations name.
 fn folder() -> TempDir {
@@ -26,7 +29,12 @@ fn folder() -> TempDir {
 
 /// Imports `mosquitto.conf` from a folder.
 fn import_in(folder: &TempDir) -> (Output, Findings) {
-    import(&folder.path().join("mosquitto.conf"), Destination::Configuration).unwrap()
+    import(
+        &folder.path().join("mosquitto.conf"),
+        VERSION_2_0,
+        Destination::Configuration,
+    )
+    .unwrap()
 }
 
 fn import_text(text: &str) -> (TempDir, Output, Findings) {
@@ -339,6 +347,10 @@ fn results_that_permit_more_are_errors() {
         "no_such_key 7",
         "tls_version tlsv1.3",
         "accept_protocol_versions 4,5",
+        "accept_protocol_versions 3.1,4,5",
+        "plugin_use unloaded",
+        "plugin_opt_without_plugin 1",
+        "plugin mosquitto_acl_file.so",
         "enable_proxy_protocol 2",
         "per_listener_settings true",
         "certfile other.pem",
@@ -436,6 +448,7 @@ fn host_names_and_durations_are_parsed() {
     let (config, _) = imported("listener 1883 localhost\nallow_anonymous true\n");
     assert!(config.listeners[0].bind.ip().is_loopback());
     for (text, seconds) in [
+        ("90s", Ok(90)),
         ("1h", Ok(3600)),
         ("14d", Ok(1_209_600)),
         ("2m", Ok(5_184_000)),
@@ -470,7 +483,7 @@ fn import_to(destination: Destination, files: &[(&str, &str)]) -> (TempDir, Outp
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
-    let (output, findings) = import(&folder.path().join("mosquitto.conf"), destination).unwrap();
+    let (output, findings) = import(&folder.path().join("mosquitto.conf"), VERSION_2_0, destination).unwrap();
     (folder, output, findings)
 }
 

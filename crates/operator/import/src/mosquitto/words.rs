@@ -15,6 +15,10 @@ pub(super) const FILES: [&str; 9] = [
     "bridge_keyfile",
 ];
 
+/// The error for an option that is not known.
+pub(super) const UNKNOWN: &str =
+    "unknown, so it may restrict clients: check its effect, and remove it from a copy of the file";
+
 /// How an option relates to this broker.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Counterpart {
@@ -96,21 +100,25 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
         | "set_tcp_nodelay"
         | "connection_messages"
         | "log_timestamp"
-        | "allow_duplicate_messages"
         | "retry_interval"
         | "store_clean_interval"
-        | "upgrade_outgoing_qos"
         | "autosave_interval"
         | "autosave_on_changes"
-        | "pid_file"
         | "max_log_entries"
-        | "enable_control_api"
         | "retained_persistence"
         | "packet_buffer_size"
         | "max_topic_alias_broker"
         | "auth_plugin_deny_special_chars" => Same,
         "allow_zero_length_clientid" if is_on => Same,
-        "queue_qos0_messages" | "check_retain_source" | "disable_client_cert_date_checks" if !is_on => Same,
+        "queue_qos0_messages" | "upgrade_outgoing_qos" | "check_retain_source" if !is_on => Same,
+        "disable_client_cert_date_checks" | "enable_control_api" if !is_on => Same,
+        "allow_duplicate_messages" if !is_on => Same,
+        "allow_duplicate_messages" => Other("overlapping subscriptions get one copy of a message"),
+        "enable_control_api" => Other("there is no `$CONTROL` topic: use `flotilla ctl`"),
+        "pid_file" => Other("no such file is written: let the service manager track the process"),
+        "upgrade_outgoing_qos" => Missing(
+            "not supported: a QoS 0 message keeps its QoS, so absent clients miss it; publish with QoS 1",
+        ),
         "persistence_location" | "persistence_file" => Other(
             "`--db` imports sessions and retained messages; Flotilla stores its data in `node.data_dir`",
         ),
@@ -155,18 +163,13 @@ pub(super) fn counterpart(line: &Line<'_>) -> Counterpart {
 /// Finds the counterpart of an option that restricts clients. An unknown one may do so too.
 fn restriction(line: &Line<'_>) -> Counterpart {
     use Counterpart::{Missing, Needed, Same};
+    let is_listed = |item: &str| line.text().split([',', ' ', '\t']).any(|listed| listed == item);
     match line.key {
         "tls_version" if ["tlsv1", "tlsv1.1", "tlsv1.2"].contains(&line.word()) => Same,
         "tls_version" => {
             Needed("TLS 1.2 cannot be turned off: to accept it, remove this line from a copy of the file")
         }
-        "accept_protocol_versions"
-            if ['3', '4', '5']
-                .iter()
-                .all(|version| line.text().contains(*version)) =>
-        {
-            Same
-        }
+        "accept_protocol_versions" if ["3", "4", "5"].into_iter().all(is_listed) => Same,
         "accept_protocol_versions" => {
             Needed("MQTT 3.1, 3.1.1 and 5.0 are always accepted: remove this line from a copy of the file")
         }
@@ -184,18 +187,20 @@ fn restriction(line: &Line<'_>) -> Counterpart {
             "not supported: use `auth.client_ids = \"user-prefix\"`, which requires that client \
              ids start with the user name",
         ),
-        _ => Needed(
-            "unknown, so it may restrict clients: check its effect, and remove it from a copy of the file",
-        ),
+        _ => Needed(UNKNOWN),
     }
 }
 
-/// Parses a duration in hours, days, weeks, months or years, such as `14d` or `2m`.
+/// Parses a duration in seconds, hours, days, weeks, months or years, such as `14d` or `2m`.
 pub(super) fn expiration_seconds(value: &str) -> Result<u64, String> {
     let wrong =
         || format!("`{value}` is not a duration in hours, days, weeks, months or years, such as `14d`");
     let unit = value.chars().last().ok_or_else(wrong)?;
+    let count: u64 = value[..value.len() - unit.len_utf8()]
+        .parse()
+        .map_err(|_| wrong())?;
     let hours = match unit {
+        's' => return Ok(count),
         'h' => 1,
         'd' => 24,
         'w' => 24 * 7,
@@ -203,6 +208,5 @@ pub(super) fn expiration_seconds(value: &str) -> Result<u64, String> {
         'y' => 24 * 365,
         _ => return Err(wrong()),
     };
-    let count: u64 = value[..value.len() - 1].parse().map_err(|_| wrong())?;
     Ok(count.saturating_mul(hours).saturating_mul(3600))
 }

@@ -423,3 +423,31 @@ fn long_client_ids_raise_a_new_limit_and_warn_of_an_earlier_one() {
     backup.make_room(file, None, absent, &mut findings);
     assert_eq!(findings.worst(), Some(Severity::Warning));
 }
+
+#[test]
+fn sessions_have_an_owner_only_if_clients_can_prove_their_names() {
+    for (configuration, owner) in [
+        ("", "anna"),
+        ("[[listeners]]\n[auth]\npassword_file = 'users'", "anna"),
+        ("[[listeners]]\n[[listeners]]\nclient_ca = 'ca.pem'", "anna"),
+        ("[[listeners]]\n[auth]", ""),
+    ] {
+        let named = Client {
+            user: "anna",
+            ..client(Vec::new())
+        };
+        let mut backup = Backup {
+            database: database(Vec::new(), vec![("meter", named)]),
+            backlogs: Vec::new(),
+            now_s: NOW_S,
+        };
+        let place = SourceLine::new(Path::new("mosquitto.db"), 0);
+        backup.convert(
+            &configuration.parse().unwrap(),
+            false,
+            &place,
+            &mut Findings::default(),
+        );
+        assert_eq!(backup.database.clients["meter"].user, owner, "{configuration}");
+    }
+}

@@ -152,6 +152,7 @@ fn tokens_are_accepted_only_with_all_their_checks() {
     let checked = auth("verify_claims {iss = us, name = \"${username}\"}");
     assert_eq!(checked.jwt_issuer.unwrap(), "us");
     assert_eq!(checked.jwt_user_claim, "name");
+    assert_eq!(checked.jwt_audience.unwrap(), "*");
     assert_eq!(
         auth("verify_claims = [{name = aud, value = mqtt}]")
             .jwt_audience
@@ -165,6 +166,7 @@ fn tokens_are_accepted_only_with_all_their_checks() {
     assert!(auth(by_url).has_tokens());
     for more in [
         "verify_claims.role = device",
+        "verify_claims.aud = \"*\"",
         "verify_claims.sub = \"${clientid}\"",
         "acl_claim_name = rights",
         "from = username",

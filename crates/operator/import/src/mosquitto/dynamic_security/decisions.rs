@@ -4,7 +4,7 @@
 
 use mqtt_topic::TopicFilter;
 
-use super::super::super::rules_text::{Action, RulesText, Unwritable};
+use super::super::super::rules_text::{Action, RulesText, Unwritable, with_dollar_topics};
 use super::{Acl, DefaultAccess};
 
 /// The access rules of one client, in order: whether each one allows, its action, and its topic.
@@ -27,7 +27,16 @@ impl Decisions {
         for (allow, topic) in of(&["publishClientSend"]) {
             decisions.push((allow, Action::Publish, topic));
         }
-        let mut subscribe = of(&["subscribeLiteral", "subscribePattern"]);
+        let stated = of(&["subscribeLiteral", "subscribePattern"]);
+        let mut subscribe = Vec::new();
+        for (allow, topic) in &stated {
+            if *allow {
+                subscribe.push((true, topic.clone()));
+            } else {
+                let filters = stated.iter().map(|(_, filter)| filter.as_str());
+                subscribe.extend(with_dollar_topics(topic, filters).map(|filter| (false, filter)));
+            }
+        }
         if default.subscribe && !default.publish_client_receive {
             subscribe.extend(["#", "$SYS/#"].map(|topic| (true, topic.to_owned())));
         }

@@ -43,7 +43,7 @@ fn imported(text: &str) -> (Output, Findings) {
     let path = folder.path().join("dynamic-security.json");
     std::fs::write(&path, text).unwrap();
     let (mut output, mut findings) = (Output::new("a test"), Findings::default());
-    import(&path, &mut output, &mut findings).unwrap();
+    import(&path, None, &mut output, &mut findings).unwrap();
     output.place_access(Destination::Folder, &mut findings);
     (output, findings)
 }
@@ -131,4 +131,49 @@ fn denials_without_an_equivalent_are_errors() {
         let findings = imported(&FILE.replace(guard, &guard.replace("subscribePattern", kind))).1;
         assert!(findings.to_string().contains("error: `guard`"), "{findings}");
     }
+}
+
+#[test]
+fn an_unknown_field_is_an_error_in_any_object() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("dynamic-security.json");
+    for (at, _) in FILE.match_indices('{') {
+        let text = format!("{}\"future\": true, {}", &FILE[..=at], &FILE[at + 1..]);
+        std::fs::write(&path, &text).unwrap();
+        let error = import(&path, None, &mut Output::new("a test"), &mut Findings::default()).unwrap_err();
+        assert!(format!("{error:#}").contains("`future`"), "{error:#}");
+    }
+}
+
+#[test]
+fn a_role_without_wildcards_is_an_error() {
+    for (value, worst) in [(true, Severity::Warning), (false, Severity::Error)] {
+        let role = format!(r#""reader", "textname": "Reader", "allowwildcardsubs": {value}, "acls""#);
+        let findings = imported(&FILE.replace(r#""reader", "acls""#, &role)).1;
+        assert_eq!(findings.worst(), Some(worst), "{findings}");
+    }
+}
+
+#[test]
+fn names_are_filled_in_only_where_mosquitto_does() {
+    for (start, topic, is_filled) in [
+        (r#"{"changeIndex": 1,"#, "own/%u", true),
+        (r#"{"changeIndex": 1,"#, "own/${user}", false),
+        (r#"{"changeIndex": 1,"#, "own/a%ca", false),
+        ("{", "own/%u", false),
+    ] {
+        let text = FILE.replacen('{', start, 1);
+        let output = imported(&text.replace("house/#", topic)).0;
+        let anna = permissions(&output, Some("anna"), "nn");
+        assert_eq!(may_publish(&anna, "own/anna"), is_filled, "{start} {topic}");
+        let denied = imported(&text.replace("house/secret/#", topic)).1;
+        assert_eq!(denied.worst() == Some(Severity::Error), !is_filled, "{denied}");
+    }
+}
+
+#[test]
+fn a_denied_pattern_includes_dollar_topics() {
+    let open = FILE.replace("\"subscribe\": false", "\"subscribe\": true");
+    let may_read = |text: &str| may_subscribe(&permissions(&imported(text).0, Some("dora"), "x"), "$SYS/a");
+    assert!(may_read(&open) && !may_read(&open.replace("house/safe/#", "#")));
 }
