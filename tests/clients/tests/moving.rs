@@ -2,6 +2,8 @@
 
 mod device;
 mod over_bridge;
+mod random_setup;
+mod same_rights;
 mod with_sessions;
 
 use std::collections::BTreeSet;
