@@ -588,6 +588,22 @@ tests:
       - expr: ALERTS{alertstate="firing"}
         eval_time: 19m
 
+  - name: one attempt with another user's client id passes, and a device that keeps trying fires
+    interval: 1m
+    input_series:
+      - series: up{job="flotilla",instance="a"}
+        values: 1x70
+      - series: flotilla_connects_rejected_total{job="flotilla",instance="a",reason="other_user"}
+        values: 0x5 1x30 2+1x35
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[35m]))
+        eval_time: 35m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - labels: '{alertname="FlotillaClientIdsTaken"}'
+            value: 1
+
   - name: two devices with one client id, on two nodes
     interval: 1m
     input_series:

@@ -39,6 +39,9 @@ pub struct TenantDeletion {
     /// The date of its last deletion, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub date_ms: u64,
+    /// The highest id of a stream at that time. 0: not known. Since protocol 10.
+    #[prost(uint64, tag = "3")]
+    pub last_stream: u64,
 }
 /// Adds a user, or changes the given parts of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1923,8 +1926,8 @@ pub struct Connect {
     /// The start and the end of this connection are published as events.
     #[prost(message, optional, boxed, tag = "17")]
     pub presence: ::core::option::Option<::prost::alloc::boxed::Box<Presence>>,
-    /// A session with this epoch counts as the user's own: the proposer has found that `user` renews
-    /// the token in its user name. 0: none.
+    /// A session with this epoch counts as the user's own. The proposer has found that `user` renews
+    /// the token in its user name or, with `clean_start`, that the client id is free again. 0: none.
     #[prost(uint64, tag = "18")]
     pub renewed_epoch: u64,
     /// `session_expiry_s` is the server's present limit. Since protocol 7.
@@ -1940,6 +1943,10 @@ pub struct Connect {
     /// The shard has answered an earlier command for the same CONNECT.
     #[prost(bool, tag = "22")]
     pub is_retry: bool,
+    /// Whether `user` has logged in with a stored password or one from a file. Absent for an anonymous
+    /// client. Since protocol 10.
+    #[prost(bool, optional, tag = "23")]
+    pub has_password: ::core::option::Option<bool>,
 }
 /// The facts about a connection that its events have.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3799,6 +3806,12 @@ pub struct SessionFacts {
     pub sent_before: u64,
     #[prost(message, optional, tag = "11")]
     pub last_disconnect: ::core::option::Option<LastDisconnect>,
+    /// See `Connect`.
+    #[prost(bool, optional, tag = "12")]
+    pub has_password: ::core::option::Option<bool>,
+    /// The client has been away for over seven days. Set only in the answer to `SessionOf`.
+    #[prost(bool, tag = "13")]
+    pub is_forgotten: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientSubscription {
@@ -6058,6 +6071,9 @@ pub struct SessionRecord {
     /// hold none.
     #[prost(uint64, tag = "17")]
     pub denied_since_ms: u64,
+    /// As in the last `Connect`. Absent: not known.
+    #[prost(bool, optional, tag = "18")]
+    pub has_password: ::core::option::Option<bool>,
 }
 /// Key `k`, client: the sequence numbers of a session's queue, and the QoS 2 messages received from
 /// the client.

@@ -413,3 +413,36 @@ async fn optional_certificates_allow_a_password_login_and_invalid_ones_are_refus
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_certificate_takes_only_the_id_that_it_names_from_another_user() -> Result<()> {
+    for (setting, named) in [("", "pump"), ("certificate_client_id = 'dns'", "pump.example")] {
+        let files = tempfile::tempdir()?;
+        let authority = authority()?;
+        std::fs::write(files.path().join("ca.pem"), authority.pem())?;
+        std::fs::write(files.path().join("users"), MADE_BY_MOSQUITTO)?;
+        let server = Certificate::create(files.path())?;
+        let config = format!(
+            "{}[auth]\npassword_file = 'FILES/users'\n{setting}\n",
+            listener(&server)
+        );
+        let world = start(files, &config, BrokerOptions::alone())?;
+        let session = |client_id: &str| ConnectOptions::v5(client_id).persistent();
+        let mut claim = world.client(ANNA, session(named)).await?;
+        let mut other = world.client(ANNA, session("other")).await?;
+
+        let own = client(&authority, "pump")?;
+        let mut pump = over_tls(&world, &server.chain_path, Some(&own)).await?;
+        pump.send_connect(session("other")).await?;
+        ensure!(pump.expect_connack().await?.reason_code == ReasonCode::ClientIdentifierNotValid);
+        other.ping().await?;
+        for is_own_session in [false, true] {
+            let mut pump = over_tls(&world, &server.chain_path, Some(&own)).await?;
+            ensure!(pump.handshake(session(named)).await?.session_present == is_own_session);
+        }
+        claim.expect_disconnect(ReasonCode::SessionTakenOver).await?;
+        let again = session(named).credentials(ANNA.0, ANNA.1.as_bytes());
+        ensure!(world.refusal(again).await? == ReasonCode::ClientIdentifierNotValid);
+    }
+    Ok(())
+}

@@ -10,6 +10,7 @@ mod leaving;
 mod limits;
 mod looking;
 mod node_certificates;
+mod ownership;
 mod reload;
 mod revocation;
 mod rules;

@@ -115,7 +115,7 @@ async fn a_wrong_password_does_not_block_others_at_the_same_address() -> Result<
             "{refused:?}"
         );
         for who in [ANNA, CARL] {
-            world.client(who, version("good")).await?.disconnect().await?;
+            world.client(who, version(who.0)).await?.disconnect().await?;
         }
     }
     Ok(())
@@ -159,7 +159,8 @@ async fn a_client_id_belongs_to_its_user() -> Result<()> {
 
 #[tokio::test]
 async fn logins_refusals_and_takeovers_are_in_the_audit_log() -> Result<()> {
-    let world = with_users()?;
+    let config = "[auth]\npassword_file = 'FILES/users'\nclient_ids = 'any'\n";
+    let world = world(&[("users", MADE_BY_MOSQUITTO)], config)?;
     let mut first = world.client(ANNA, ConnectOptions::v5("shared-id")).await?;
     let mut second = world.client(CARL, ConnectOptions::v5("shared-id")).await?;
     first.expect_disconnect(ReasonCode::SessionTakenOver).await?;
@@ -344,7 +345,7 @@ async fn import_stores_users_and_rules_but_replaces_no_other_rules() -> Result<(
         (ANNA, "a", false),
         (CARL, "house/a", false),
     ] {
-        let mut client = world.client(user, ConnectOptions::v5("c")).await?;
+        let mut client = world.client(user, ConnectOptions::v5(user.0)).await?;
         let answer = client.publish(Message::new(topic, "x").qos(1)).await?;
         ensure!(
             (answer != ReasonCode::NotAuthorized) == is_allowed,

@@ -59,7 +59,7 @@ fn session(client_id: &str) -> ConnectOptions {
 /// One test, because starting five nodes takes longer than all its steps.
 #[tokio::test(flavor = "multi_thread")]
 async fn devices_are_protected_explained_ranked_and_retired_on_any_node() -> Result<()> {
-    let options = ClusterOptions::of(5, "[auth]\nclient_ids = 'first-user'\n");
+    let options = ClusterOptions::of(5, "");
     let mut fleet = Fleet(tokio::task::spawn_blocking(|| Cluster::start(options)).await??);
     for user in ["ida", "max", "meter-7"] {
         fleet.ctl(&format!("users add {user}"))?;

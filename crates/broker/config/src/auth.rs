@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use access::jwt::Algorithm;
+use access::jwt::{ANY_AUDIENCE, Algorithm};
 use access::{Certificate, ClientIdRule, NameSource};
 
 use super::auth_http::check_url;
@@ -65,8 +65,9 @@ section! {
         jwt_leeway: TimeSpan = TimeSpan::from_secs(30), TimeSpan::ZERO => TimeSpan::from_secs(600);
         /// Issuer (`iss`) that tokens must have, if set.
         jwt_issuer: Option<String> = None;
-        /// Audience (`aud`) that tokens must have. Not set: tokens for other applications of the
-        /// same issuer are accepted, and each start logs a warning.
+        /// Audience (`aud`) that tokens must have. Required with `jwt_keys_url`. Not set: only tokens
+        /// without `aud` are accepted. `"*"`: all are, even those for other applications of the same
+        /// issuer, and each start logs a warning.
         jwt_audience: Option<String> = None;
         /// Claim with the user name. Tokens without this claim, or without an expiry (`exp`), are
         /// refused. When a token expires, its connection is closed with 0xA0 (maximum connect
@@ -77,10 +78,13 @@ section! {
         jwt_groups_claim: String = String::from("groups");
         /// Client ids that a user may use, so that nobody can take over another user's session.
         /// Others are refused with 0x85 (client identifier not valid). `first-user` allows any id,
-        /// and binds its session to the user who created it. `user` allows the user name only.
-        /// `user-prefix` also allows the user name followed by `-`, `:` or `.` and any text; ids
-        /// that belong to a longer user name in `password_file` are reserved for that user.
-        client_ids: ClientIds = ClientIds::Any;
+        /// and binds its session to the user who created it. Another user gets the id, with a new
+        /// session, once the first is removed or has been away for seven days, or if its certificate
+        /// names the id. `user` allows the user name only. `user-prefix` also allows the user name
+        /// followed by `-`, `:` or `.` and any text; ids that belong to a longer user name in
+        /// `password_file` are reserved for that user. With `any`, every user can read or erase the
+        /// session of every other one.
+        client_ids: ClientIds = ClientIds::FirstUser;
         /// Handling of a SUBSCRIBE that asks for more than the access rules allow, such as `#` by a
         /// client that may read some topics. `deny` refuses it. `filter` accepts it if the rules
         /// allow a part of it, and delivers only the allowed messages, as Mosquitto does.
@@ -156,7 +160,7 @@ impl Auth {
 
     /// Whether tokens for other applications are accepted.
     pub fn accepts_any_audience(&self) -> bool {
-        self.has_tokens() && self.jwt_audience.is_none()
+        self.has_tokens() && self.jwt_audience.as_deref() == Some(ANY_AUDIENCE)
     }
 
     /// Warnings about authentication, logged at each start.
@@ -167,7 +171,7 @@ impl Auth {
              passwords and forge the answers that admit clients",
         );
         let audience = self.accepts_any_audience().then_some(
-            "auth.jwt_audience is not set: tokens that the issuer made for other applications are \
+            "auth.jwt_audience is \"*\": tokens that the issuer made for other applications are \
              accepted, too. Set it to the `aud` of the tokens for this broker",
         );
         risk.into_iter().chain(audience).collect()
@@ -183,6 +187,11 @@ impl Auth {
                 false,
                 problems,
             );
+        }
+        if self.jwt_keys_url.is_some() && self.jwt_audience.is_none() {
+            let message = "is missing, and `jwt_keys_url` needs it: set it to the `aud` of the tokens for this \
+                           broker, or to \"*\" to accept the provider's tokens for all applications";
+            problems.push(Problem::new(format!("{path}.jwt_audience"), message));
         }
         if self.has_tokens() && self.jwt_algorithms.is_empty() {
             let message = "is missing: list the signature algorithms of your tokens, such as `jwt_algorithms \
@@ -295,6 +304,24 @@ mod tests {
         assert_eq!(paths(&auth), [""; 0]);
         auth.order = vec![AuthMethod::Password];
         assert_eq!(paths(&auth), ["auth.order"]);
+    }
+
+    #[test]
+    fn keys_from_a_url_need_an_audience_and_any_audience_causes_a_warning() {
+        for (audience, problems, risks) in [
+            (None, &["auth.jwt_audience"][..], 0),
+            (Some("mqtt"), &[], 0),
+            (Some("*"), &[], 1),
+        ] {
+            let auth = Auth {
+                jwt_keys_url: Some("http://127.0.0.1/keys".to_owned()),
+                jwt_algorithms: vec![JwtAlgorithm::Es256],
+                jwt_audience: audience.map(str::to_owned),
+                ..Auth::default()
+            };
+            assert_eq!(paths(&auth), problems, "{audience:?}");
+            assert_eq!(auth.risks().len(), risks, "{audience:?}");
+        }
     }
 
     #[test]

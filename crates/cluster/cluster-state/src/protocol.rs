@@ -17,6 +17,8 @@ pub const DATED_VALUES: u32 = 10;
 pub const ZERO_EXPIRY: u32 = 10;
 /// The CONNECTs of a client id take effect in the order of their arrival.
 pub const ORDERED_CONNECTS: u32 = 10;
+/// A session records whether its user has a password, and a tenant's deletion which streams it left.
+pub const REUSED_NAMES: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

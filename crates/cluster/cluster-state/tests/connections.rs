@@ -696,3 +696,34 @@ fn a_renewal_opens_only_the_session_that_was_checked() {
     let late = shard.apply(Command::Connect(of("third", checked)));
     assert_eq!(reason(&late), Some(Reason::OtherUser));
 }
+
+#[test]
+fn a_session_records_its_last_kind_of_login_once_all_nodes_can() {
+    let mut shard = Shard::new();
+    for (protocol, sent, recorded) in [(9, true, None), (10, true, Some(true)), (10, false, Some(false))] {
+        shard.protocol = protocol;
+        shard.connect_with(Connect {
+            has_password: Some(sent),
+            ..persistent("c")
+        });
+        shard.restart();
+        assert_eq!(shard.state.session("c").unwrap().has_password, recorded);
+    }
+}
+
+#[test]
+fn a_freed_id_ends_only_the_session_that_was_checked() {
+    let mut shard = Shard::new();
+    let of = |user: &str, renewed_epoch: u64| Connect {
+        user: user.to_owned(),
+        is_bound_to_user: true,
+        clean_start: renewed_epoch != 0,
+        renewed_epoch,
+        ..persistent("c")
+    };
+    let checked = shard.connect_with(of("ida", 0)).epoch;
+    let returned = shard.connect_with(of("ida", 0)).epoch;
+    let late = shard.apply(Command::Connect(of("max", checked)));
+    assert_eq!(reason(&late), Some(Reason::OtherUser));
+    assert!(!shard.connect_with(of("max", returned)).session_present);
+}

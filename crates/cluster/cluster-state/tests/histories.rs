@@ -128,6 +128,7 @@ fn connect() -> impl Strategy<Value = Command> {
                     arrived_ms: messages * 20,
                     is_abandoned: bytes == 8 && drop_oldest,
                     is_retry: closed_epoch.is_none(),
+                    has_password: Some(node == 1),
                 })
             },
         )

@@ -30,8 +30,7 @@ async fn only_a_vouched_token_of_the_same_subject_resumes_a_session() -> Result<
     let service = MockService::start(allow_all).await?;
     let unvouched = token("a", "meter", 9);
     let users = MADE_BY_MOSQUITTO.replace("anna", &unvouched);
-    let auth =
-        "[auth]\nclient_ids = 'first-user'\npassword_file = 'FILES/users'\norder = ['password', 'http']\n";
+    let auth = "[auth]\npassword_file = 'FILES/users'\norder = ['password', 'http']\n";
     let world = world_alone(&[("users", &users)], &format!("{auth}{}", service.config("")))?;
     let options = || ConnectOptions::v5("meter").persistent();
     let _first = world.client((&token("a", "meter", 1), "x"), options()).await?;

@@ -1,7 +1,8 @@
 //! Sessions last as long as their clients ask, but forgotten ones do not fill the cluster.
 
 use anyhow::{Result, ensure};
-use harness::{ConnectOptions, Message, wait_for};
+use harness::{Client, ConnectOptions, Message, wait_for};
+use mqtt_codec::ReasonCode;
 
 use super::machines::{DAY_S, Machines, PATIENCE};
 
@@ -152,5 +153,34 @@ async fn a_set_expiry_and_a_downtime_protect_sessions_at_a_tenants_sessions_max(
     for name in ["within-limit", "third"] {
         ensure!(is_kept(&machines, of_acme(device(name))).await?, "{name}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_user_gets_an_id_after_seven_days_in_which_the_cluster_ran() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let users = files.path().join("users");
+    for user in ["ida", "max"] {
+        harness::passwd(&users, user, "secret", &[])?;
+    }
+    let mut machines = Machines::start(1, &format!("[auth]\npassword_file = '{}'\n", users.display()))?;
+    let pump = |user: &str| device("pump").credentials(user, b"secret");
+    for _ in 0..2 {
+        // The second connection starts the seven days again.
+        machines.run_for(2 * DAY_S)?;
+        machines.connect(0, pump("ida")).await?.disconnect().await?;
+        let session = || machines.cluster.admin_get(0, "/api/v1/clients/pump");
+        let is_away = async || session().is_ok_and(|page| page.contains(r#""connected":false"#));
+        wait_for(is_away, PATIENCE).await?;
+    }
+    machines.switch_off(30 * DAY_S)?;
+    machines.run_for(6 * DAY_S)?;
+    machines
+        .connect(0, device("probe").credentials("max", b"secret"))
+        .await?;
+    let refused = Client::probe(machines.cluster.mqtt_addr(0), pump("max")).await?;
+    ensure!(refused == ReasonCode::ClientIdentifierNotValid, "{refused:?}");
+    machines.run_for(2 * DAY_S)?;
+    ensure!(!is_kept(&machines, pump("max")).await?);
     Ok(())
 }

@@ -237,6 +237,11 @@ pub trait Authenticator: Send + Sync + 'static {
     /// Clears the cached answers of the login service.
     fn forget_answers(&self) {}
 
+    /// Whether a user is stored in the cluster, or is in the password file of any listener.
+    fn has_user(&self, _name: &str) -> bool {
+        true
+    }
+
     /// All user groups of a client.
     fn groups(&self, principal: &Principal) -> Vec<String> {
         principal.groups.clone()

@@ -7,6 +7,7 @@
 //! A future is as large as its largest branch, so the steps that few clients take are boxed.
 
 mod acquire;
+mod ownership;
 mod refusal;
 mod renewed_token;
 mod stored_filters;
@@ -29,8 +30,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use crate::auth::client_access::ClientAccess;
-use crate::auth::revoked_tokens::is_jwt_revoked;
-use crate::auth::{AcceptedLogin, Login, LoginMethod, Secret, Step, TOKEN_METHODS, bans};
+use crate::auth::{AcceptedLogin, Login, Secret, Step, TOKEN_METHODS, bans};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
@@ -41,6 +41,7 @@ use crate::observe::cause::{Cause, HAS_LEFT};
 use crate::observe::trace::event;
 
 use super::Connection;
+use super::login::access_of;
 use super::recheck::Method;
 use refusal::{Refusal, rejection_of};
 
@@ -173,21 +174,13 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         self.check_bans(connect.version, connect.username.as_deref(), None)?;
         // If users or rules are reloaded from here on, `acquire` has the connection checked again.
         let generation = self.node.authenticator.generation();
-        let (mut accepted, authentication_data) = self.authenticate(&connect, &handshake).await?;
+        let (accepted, authentication_data) = self.authenticate(&connect, &handshake).await?;
         slot.inspect(|slot| slot.complete());
-        let (client, tenant) = self.assign_tenant(&accepted, &handshake)?;
-        self.tenant.clone_from(&tenant);
-        self.check_bans(connect.version, accepted.principal.user.as_deref(), Some(&client))?;
-        if tenant.is_none() && self.node.tenants().is_on() {
-            // Without a tenant, a superuser would reach the topics of all tenants.
-            accepted.demote();
-        }
-        let access = ClientAccess::new(
-            &*self.node.authenticator,
-            self.node.config.auth.wide_subscriptions,
-            accepted,
-            tenant,
-        );
+        let access = access_of(self.node, accepted)
+            .map_err(|(why, detail)| Refusal::new(why, connect.version, ReasonCode::NotAuthorized, detail))?;
+        let client = self.client_id(&access, &handshake)?;
+        self.tenant.clone_from(&access.tenant);
+        self.check_bans(connect.version, access.user(), Some(&client))?;
         let will = match connect.will.take() {
             Some(will) => Box::pin(self.check_will(&will, &handshake, &access, &client)).await?,
             None => None,
@@ -304,9 +297,9 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         handshake: &Handshake,
     ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
         let mut login = Login::new(&self.origin, &handshake.client_id);
-        let (accepted, data) = match &connect.properties.authentication_method {
+        match &connect.properties.authentication_method {
             Some(method) if !TOKEN_METHODS.contains(&&**method) => {
-                Box::pin(self.exchange(connect, method, login)).await?
+                Box::pin(self.exchange(connect, method, login)).await
             }
             method => {
                 login.username = connect.username.as_ref().map(ToString::to_string);
@@ -324,45 +317,21 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                     authenticator.login(login)
                 };
                 let judgement = self.unless_gone(judging).await?;
-                (
-                    judgement.map_err(|denial| self.denied(denial, connect.version))?,
-                    None,
-                )
+                let accepted = judgement.map_err(|denial| self.denied(denial, connect.version))?;
+                Ok((accepted, None))
             }
-        };
-        // The users may have been reloaded since the login began.
-        if !self.node.authenticator.still_accepts(&accepted) {
-            return Err(Refusal::new(
-                Rejected::Credentials,
-                connect.version,
-                ReasonCode::NotAuthorized,
-                "the user was changed or removed during the login",
-            ));
         }
-        Ok((accepted, data))
     }
 
-    /// Finds the client's tenant. Returns it with the client id, prefixed by the tenant.
-    fn assign_tenant(
-        &self,
-        accepted: &AcceptedLogin,
-        handshake: &Handshake,
-    ) -> Result<(ByteString, Option<Arc<Tenant>>), Refusal> {
-        let version = handshake.version;
-        let refuse = |reason_code, detail| Refusal::new(Rejected::Tenant, version, reason_code, detail);
-        let tenants = self.node.tenants();
-        let tenant = tenants.of(&accepted.principal, self.node.steady_ms());
-        let tenant = tenant.map_err(|detail| refuse(ReasonCode::NotAuthorized, detail))?;
-        if let Some(tenant) = tenant.as_ref().filter(|_| accepted.by == LoginMethod::Jwt)
-            && is_jwt_revoked(&self.node.cluster, tenant.name(), &accepted.principal)
-        {
-            let detail = "the deletion of its tenant has revoked the token: it needs a later `iat`";
-            return Err(refuse(ReasonCode::NotAuthorized, detail));
-        }
+    /// The client id, prefixed by the tenant.
+    fn client_id(&self, access: &ClientAccess, handshake: &Handshake) -> Result<ByteString, Refusal> {
         let bytes_max = self.live.session.client_id_bytes_max;
-        let client = tenants.client_id(tenant.as_deref(), &handshake.client_id, bytes_max);
-        let client = client.map_err(|detail| refuse(ReasonCode::ClientIdentifierNotValid, detail))?;
-        Ok((client, tenant))
+        let client = self
+            .node
+            .tenants()
+            .client_id(access.tenant.as_deref(), &handshake.client_id, bytes_max);
+        let reason_code = ReasonCode::ClientIdentifierNotValid;
+        client.map_err(|detail| Refusal::new(Rejected::Tenant, handshake.version, reason_code, detail))
     }
 
     /// Takes a connection slot of the node, and one each of the client's address, user and tenant,

@@ -35,6 +35,8 @@ words! {
         Unavailable = "unavailable",
         /// Another connection took over the client id in the meantime.
         Takeover = "takeover",
+        /// The session of the client id belongs to another user.
+        OtherUser = "other_user",
         /// The CONNECT exceeds a limit on packets.
         Limit = "limit_exceeded",
         /// `limits.sessions_max`

@@ -108,6 +108,11 @@ impl Cause {
                 Kind::Takeover,
                 "if this repeats, two clients share a client id: give each its own",
             ),
+            Rejected::OtherUser => (
+                Kind::Takeover,
+                "give the client an id of its own, or delete the session with `flotilla ctl clients \
+                 disconnect --end-session`",
+            ),
         };
         Self::new(kind, reason, advice)
     }
@@ -170,11 +175,6 @@ impl Cause {
             (Rejected::Credentials, ReasonCode::ClientIdentifierNotValid) => {
                 (Kind::Login, "use a client id that auth.client_ids permits")
             }
-            (Rejected::Takeover, ReasonCode::ClientIdentifierNotValid) => (
-                Kind::Takeover,
-                "give the client an id of its own, or delete the session with `flotilla ctl clients \
-                 disconnect --end-session`",
-            ),
             (Rejected::Credentials, ReasonCode::ConnectionRateExceeded) => (
                 Kind::Login,
                 "correct the credentials of all clients with this user name, and wait for the back-off to end",

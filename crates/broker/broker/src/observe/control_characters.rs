@@ -5,21 +5,19 @@
 
 use metrics::{Counter, counter};
 use mqtt_codec::Publication;
-use parking_lot::Mutex;
 
-use crate::observe::drops::Tallies;
-use crate::observe::refusals::beginning;
+use crate::observe::drops::RecentClients;
 
 pub(crate) struct ControlCharacters {
     count: Counter,
-    publishers: Mutex<Tallies<String>>,
+    pub(crate) publishers: RecentClients,
 }
 
 impl ControlCharacters {
     pub(super) fn new() -> Self {
         Self {
             count: counter!("flotilla_control_characters_total"),
-            publishers: Mutex::default(),
+            publishers: RecentClients::default(),
         }
     }
 
@@ -38,12 +36,7 @@ impl ControlCharacters {
         self.count.increment(1);
         // A queued copy of a retained message does not know its publisher.
         if !publisher.is_empty() {
-            self.publishers.lock().add::<str>(beginning(publisher), 1);
+            self.publishers.note(publisher);
         }
-    }
-
-    /// The publishers of the last five minutes, the most frequent first.
-    pub(crate) fn publishers(&self, max: usize) -> Vec<String> {
-        self.publishers.lock().most_frequent(max)
     }
 }

@@ -135,14 +135,14 @@ struct Tally {
 
 /// Tallies by receiver. When it is full, the half with the older drops is forgotten.
 #[derive(Default)]
-pub(super) struct Tallies<K> {
+struct Tallies<K> {
     young: HashMap<K, Tally>,
     old: HashMap<K, Tally>,
 }
 
 impl<K: Hash + Eq + Clone> Tallies<K> {
     /// Adds to a receiver's tally. The key is copied only if it is new.
-    pub(super) fn add<Q>(&mut self, receiver: &Q, count: u64)
+    fn add<Q>(&mut self, receiver: &Q, count: u64)
     where
         K: Borrow<Q>,
         Q: Hash + Eq + ToOwned<Owned = K> + ?Sized,
@@ -171,9 +171,24 @@ impl<K: Hash + Eq + Clone> Tallies<K> {
     }
 }
 
+/// The clients that an alarm names.
+#[derive(Default)]
+pub(crate) struct RecentClients(Mutex<Tallies<String>>);
+
+impl RecentClients {
+    pub(crate) fn note(&self, client: &str) {
+        self.0.lock().add::<str>(beginning(client), 1);
+    }
+
+    /// The clients of the last five minutes, the most frequent first.
+    pub(crate) fn most_frequent(&self, max: usize) -> Vec<String> {
+        self.0.lock().most_frequent(max)
+    }
+}
+
 impl Tallies<String> {
     /// The clients that were counted in the last five minutes, the largest count first.
-    pub(super) fn most_frequent(&self, max: usize) -> Vec<String> {
+    fn most_frequent(&self, max: usize) -> Vec<String> {
         let mut recent: Vec<_> = self
             .young
             .iter()

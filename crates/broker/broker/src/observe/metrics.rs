@@ -19,7 +19,7 @@ use crate::limits::overload::MemoryKind;
 use crate::limits::refusal::{Limited, Rejected};
 use crate::net::proxy_protocol::Rejection;
 use crate::observe::control_characters::ControlCharacters;
-use crate::observe::drops::{Loss, RecentDrops};
+use crate::observe::drops::{Loss, RecentClients, RecentDrops};
 use crate::observe::top::Top;
 use crate::observe::traffic::Traffic;
 
@@ -100,6 +100,8 @@ pub(crate) struct Metrics {
     pub(crate) trace_lines_lost: Counter,
     pub(crate) no_subscribers: Counter,
     pub(crate) control_characters: ControlCharacters,
+    /// The client ids of `Rejected::OtherUser`.
+    pub(crate) kept_out: RecentClients,
     losses: [SharedCounter; Loss::ALL.len()],
     pub(crate) drops: RecentDrops,
     pub(crate) dropped_peer_congested: SharedCounter,
@@ -221,6 +223,7 @@ impl Metrics {
             trace_lines_lost: counter!("flotilla_trace_lines_lost_total"),
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
             control_characters: ControlCharacters::new(),
+            kept_out: RecentClients::default(),
             losses: Loss::WORDS.map(dropped),
             drops: RecentDrops::default(),
             dropped_peer_congested: dropped("peer_congested"),

@@ -228,7 +228,12 @@ impl Operator {
 
     /// The clients whose messages have recently had control characters on this node.
     pub fn publishers_of_control_characters(&self, max: usize) -> Vec<String> {
-        self.node.metrics.control_characters.publishers(max)
+        self.node.metrics.control_characters.publishers.most_frequent(max)
+    }
+
+    /// The client ids that this node has recently refused because they belong to other users.
+    pub fn clients_kept_out(&self, max: usize) -> Vec<String> {
+        self.node.metrics.kept_out.most_frequent(max)
     }
 
     /// A few of this node's clients that have stopped acknowledging.

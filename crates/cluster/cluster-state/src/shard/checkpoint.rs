@@ -294,6 +294,7 @@ impl ShardState {
             owner: record.owner.unwrap_or_default(),
             connected: record.connected,
             user: record.user.into(),
+            has_password: record.has_password,
             expiry_s: record.session_expiry_s,
             is_expiry_capped: record.is_expiry_capped,
             expires_at_ms: record.expires_at_ms,

@@ -25,6 +25,7 @@ use super::outbox::OutboxBody;
 use super::presence::{Departure, arrival};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::{ApplyContext, Effect, EndReason, ShardState, answer, record};
+use crate::protocol::REUSED_NAMES;
 
 /// Stamps a will with its connection's epoch, which orders it after that connection's messages. The
 /// proposer cannot know the epoch yet, and asks for this by setting `qos_switches`.
@@ -94,6 +95,9 @@ impl ShardState {
         session.connected = true;
         session.is_absence_reported = false;
         session.user = command.user.into();
+        if context.protocol >= REUSED_NAMES {
+            session.has_password = command.has_password;
+        }
         session.expiry_s = command.session_expiry_s;
         session.is_expiry_capped = command.is_expiry_capped;
         session.limits = QueueLimits {

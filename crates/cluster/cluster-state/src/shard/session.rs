@@ -99,6 +99,8 @@ pub(crate) struct StoredSession {
     pub(crate) owner: Owner,
     pub(crate) connected: bool,
     pub(crate) user: Box<str>,
+    /// Whether the user has logged in with a password, if that is known.
+    pub(crate) has_password: Option<bool>,
     pub(crate) expiry_s: u32,
     /// Whether `expiry_s` was the server's limit, which may have been raised since.
     pub(crate) is_expiry_capped: bool,
@@ -227,6 +229,7 @@ impl StoredSession {
             owner: Some(self.owner),
             connected: self.connected,
             user: self.user.to_string(),
+            has_password: self.has_password,
             session_expiry_s: self.expiry_s,
             is_expiry_capped: self.is_expiry_capped,
             expires_at_ms: self.expires_at_ms,

@@ -47,6 +47,8 @@ pub struct SessionView {
     pub connected: bool,
     /// The user name that the client authenticated with.
     pub user: String,
+    /// Whether the user has logged in with a password, if that is known.
+    pub has_password: Option<bool>,
     /// Number of unfinished deliveries.
     pub queued_messages: u64,
     /// Bytes of the unfinished deliveries.
@@ -82,6 +84,7 @@ impl SessionView {
             owner: session.owner,
             connected: session.connected,
             user: session.user.to_string(),
+            has_password: session.has_password,
             queued_messages: session.queue.len(),
             queued_bytes: session.queue.bytes(),
             subscriptions: session.subscriptions.len() as u64,

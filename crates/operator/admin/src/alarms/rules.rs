@@ -165,6 +165,18 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "clients_kept_out",
+        alert: "FlotillaClientIdsTaken",
+        metric: "flotilla_connects_rejected_total",
+        only: Some(("reason", "other_user")),
+        subject: Subject::Cluster,
+        test: Test::Events,
+        title: "Clients are kept out: their ids belong to other users",
+        text: "If a device has a new user, run `flotilla ctl clients disconnect ID --end-session`.",
+        page: "refusals?kind=takeover",
+        ..POSITIVE
+    },
+    Rule {
         name: "client_certificates_expiring",
         alert: "FlotillaClientCertificatesExpire",
         metric: "flotilla_client_certificates_expiring",
@@ -471,6 +483,7 @@ pub(crate) fn clients_of(condition: &AlarmCondition, operator: &Operator) -> Vec
         "messages_dropped" => operator.drop_receivers(&condition.subject, CLIENTS_MAX),
         "slow_consumers" => operator.drop_receivers("qos0_congested", CLIENTS_MAX),
         "client_certificates_expiring" => operator.clients_with_ending_certificates(CLIENTS_MAX),
+        "clients_kept_out" => operator.clients_kept_out(CLIENTS_MAX),
         "control_characters" => operator.publishers_of_control_characters(CLIENTS_MAX),
         "subscribers_stalled" => operator.stalled_clients(),
         _ => Vec::new(),

@@ -148,6 +148,10 @@ impl Authenticator for Gates {
             .groups(principal)
     }
 
+    fn has_user(&self, name: &str) -> bool {
+        self.all().any(|gate| gate.inner.is_user(name))
+    }
+
     fn has_rules(&self) -> bool {
         self.all().any(Gate::has_rules)
     }

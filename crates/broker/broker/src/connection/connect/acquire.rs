@@ -27,6 +27,7 @@ use tracing::{debug, info};
 
 use crate::auth::client_access::ClientAccess;
 use crate::connection::handle::SessionHandle;
+use crate::connection::recheck::has_old_answers;
 use crate::connection::{AccessState, Attachment, Client, Connection, OUT_MAX, Socket};
 use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::net::ending_certificates::CertificateEnd;
@@ -36,6 +37,7 @@ use crate::observe::trace::event;
 use crate::routing::mailbox::{Mailbox, Successor};
 use crate::routing::registry::{Connected as Registered, ConnectionInfo, Contender};
 
+use super::ownership::{connect_again, names_other_user};
 use super::renewed_token::{self, may_resume};
 use super::waiting::not_admitted;
 use super::{CheckedConnect, NO_SHARD, PendingConnection, Refusal, SHORT_OF_MEMORY};
@@ -85,7 +87,6 @@ impl<S: Stream> PendingConnection<'_, S> {
         let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
-        self.check_user(&connect)?;
         let contender = node.registry.contend(connect.client.clone());
         let connected = self.take_session(&connect, &ticket).await?;
         // A resumed session stays in its shard, even if it is to end with this connection.
@@ -119,7 +120,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         // Users, rules or limits that were reloaded in the meantime are not applied to this
         // connection yet.
         let is_reloaded = node.authenticator.generation() != connect.generation || self.origin.is_revoked();
-        if is_reloaded || !Arc::ptr_eq(&self.live, &node.live()) {
+        if is_reloaded || has_old_answers(node, access) || !Arc::ptr_eq(&self.live, &node.live()) {
             attachment.handle.mailbox.recheck();
         }
         self.report_connected(client, access, connected.session_present);
@@ -142,22 +143,6 @@ impl<S: Stream> PendingConnection<'_, S> {
     /// Whether sessions belong to the users who created them.
     pub(super) fn binds_users(&self) -> bool {
         self.node.config.auth.client_ids == ClientIds::FirstUser
-    }
-
-    /// Refuses a client before it can close another user's connection on this node. The shard
-    /// checks all other cases.
-    fn check_user(&self, connect: &CheckedConnect) -> Result<(), Refusal> {
-        if !self.binds_users() {
-            return Ok(());
-        }
-        let Some(previous) = self.node.registry.get(&connect.client) else {
-            return Ok(());
-        };
-        let owner = previous.facts.bound_user.as_deref().unwrap_or_default();
-        if !may_resume(owner, &connect.access) {
-            return Err(of_other_user(connect.handshake.version));
-        }
-        Ok(())
     }
 
     /// The time at which the CONNECT was read, on a clock that shows `now_ms`.
@@ -190,6 +175,11 @@ impl<S: Stream> PendingConnection<'_, S> {
         let Some(previous) = self.node.registry.get(client) else {
             return Ok(false);
         };
+        if !may_resume(previous.facts.bound_user.as_deref().unwrap_or_default(), access) {
+            // Only the shard closes another user's connection. It may be leaving, which frees the id.
+            let _ = tokio::time::timeout(LEAVING_WAIT, previous.ended.wait()).await;
+            return Ok(false);
+        }
         if is_later(previous.arrived_ms, arrived_ms) || self.has_ended() {
             return Err(Refusal::unavailable(connect.handshake.version, OVERTAKEN));
         }
@@ -342,18 +332,15 @@ impl<S: Stream> PendingConnection<'_, S> {
             || connected.outbox_number > 0
             || connected.session_present
             || connected.previous.is_some();
-        let access = AccessState::new(
-            connect.will.as_ref().map(|will| will.local_topic.compact()),
-            connect.method,
-        );
-        let will_topic = connect.will.as_ref().map(|will| &will.topic);
+        let (will, will_topic) = connect.will.map(|will| (will.own, will.topic)).unzip();
+        let access = AccessState::new(will, connect.method);
         Ok(Connection::new(
             socket,
             client,
             attachment,
             access,
             has_earlier,
-            will_topic,
+            will_topic.as_ref(),
         ))
     }
 
@@ -504,7 +491,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let client = &connect.client;
         let cluster = &self.node.cluster;
         let has_grace = !self.node.config.mqtt.will_grace_topics.is_empty();
-        let mut answer = if has_grace && renewed_token::has_token(&connect.access) {
+        let answer = if has_grace && renewed_token::has_token(&connect.access) {
             // No refusal would tell that a waiting will is this client's own.
             Box::pin(renewed_token::connect_as_renewal(
                 cluster,
@@ -515,14 +502,12 @@ impl<S: Stream> PendingConnection<'_, S> {
         } else {
             cluster.sessions().connect(command()).await
         };
-        if matches!(&answer, Ok(first) if renewed_token::may_be_renewal(first, &connect.access)) {
-            answer = Box::pin(renewed_token::connect_as_renewal(
-                cluster,
-                command(),
-                &connect.access,
-            ))
-            .await;
-        }
+        let answer = match answer {
+            Ok(refusal) if names_other_user(&refusal) => {
+                Box::pin(connect_again(self.node, command(), &connect.access, refusal)).await
+            }
+            answer => answer,
+        };
         match answer {
             Ok(_) => turn.committed(),
             Err(_) => turn.failed(),
@@ -535,6 +520,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Ok(Acquisition::Overtaken { now_ms })
             }
             Ok(Some(Response::Rejected(rejected))) if rejected.reason() == Reason::OtherUser => {
+                self.node.metrics.kept_out.note(client);
                 Err(of_other_user(version))
             }
             Ok(_) => Err(match refused {
@@ -580,6 +566,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             drop_oldest: queues.drop_oldest,
             window: handshake.window.into(),
             is_bound_to_user: self.binds_users(),
+            has_password: access.user().map(|_| access.login.password_revision.is_some()),
             presence: self.presence(connect),
             ..proto::Connect::default()
         }
@@ -625,7 +612,7 @@ async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by:
 
 fn of_other_user(version: ProtocolVersion) -> Refusal {
     Refusal::new(
-        Rejected::Takeover,
+        Rejected::OtherUser,
         version,
         ReasonCode::ClientIdentifierNotValid,
         "the session of this client id belongs to another user",

@@ -6,7 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster::proto::{Connect, ShardResponse, rejected::Reason, shard_response::Response};
+use cluster::proto::{Connect, SessionFacts, ShardResponse};
 use cluster::{Cluster, ProposeError, is_other_user, split_at_token};
 use serde_json::{Map, Value};
 
@@ -61,36 +61,23 @@ pub(super) fn has_token(access: &ClientAccess) -> bool {
     Identity::vouched(access).is_some()
 }
 
-/// Whether the shard has refused a client that may only have renewed its token.
-pub(super) fn may_be_renewal(answer: &ShardResponse, access: &ClientAccess) -> bool {
-    names_other_user(answer) && has_token(access)
-}
-
 /// Proposes a command, as a renewal if the session has an earlier token of this client.
 pub(super) async fn connect_as_renewal(
     cluster: &Cluster,
     mut command: Connect,
     access: &ClientAccess,
 ) -> Result<ShardResponse, ProposeError> {
-    let session = cluster.ops().session(&command.client, 0).await;
-    let facts = session
-        .map_err(|_| ProposeError::NoQuorum)?
-        .map(|session| session.facts);
-    let is_foreign = facts
-        .as_ref()
-        .is_some_and(|facts| !may_resume(&facts.user, access));
+    let session = session_of(cluster, &command.client).await?;
     // The session of an anonymous client is open to all, but is not this user's own.
-    if !is_foreign && let Some(facts) = facts.filter(|facts| !facts.user.is_empty()) {
-        command.renewed_epoch = facts.owner.map_or(0, |owner| owner.epoch);
+    if !session.user.is_empty() && may_resume(&session.user, access) {
+        command.renewed_epoch = session.owner.map_or(0, |owner| owner.epoch);
     }
-    let answer = cluster.sessions().connect(command).await?;
-    if !is_foreign && names_other_user(&answer) {
-        // The replica that was read is behind, so the client should try again.
-        return Err(ProposeError::NoQuorum);
-    }
-    Ok(answer)
+    cluster.sessions().connect(command).await
 }
 
-fn names_other_user(answer: &ShardResponse) -> bool {
-    matches!(&answer.response, Some(Response::Rejected(rejected)) if rejected.reason() == Reason::OtherUser)
+/// Reads a session from a replica, which may be behind. The facts are empty if it has none.
+pub(super) async fn session_of(cluster: &Cluster, client: &str) -> Result<SessionFacts, ProposeError> {
+    let session = cluster.ops().session(client, 0).await;
+    let session = session.map_err(|_| ProposeError::NoQuorum)?;
+    Ok(session.map(|session| session.facts).unwrap_or_default())
 }

@@ -44,7 +44,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Ok(());
         };
         if self.binds_users() && !may_resume(&session.facts.user, &connect.access) {
-            // The shard will refuse the CONNECT.
+            // This client will not resume the session.
             return Ok(());
         }
         let mut stored = session.subscriptions;

@@ -9,7 +9,7 @@ use cluster_proto::{
     ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, SessionFacts,
     SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
 };
-use cluster_state::{SessionView, ShardState};
+use cluster_state::{FORGOTTEN_AFTER_MS, SessionView, ShardState};
 use futures_util::future::BoxFuture;
 use mqtt_topic::TopicSpace;
 
@@ -18,6 +18,7 @@ use super::protocol_9;
 use crate::base::{Observer, searched_user, simulation_env};
 use crate::local::failed;
 use crate::shard::Slot;
+use crate::time::Clock;
 
 /// Number of sessions read before the lock is released. Then the shard may apply entries.
 const SLICE: usize = 1000;
@@ -90,7 +91,7 @@ impl Ops {
             };
             match question {
                 Question::Sessions(query) => sessions(slot().await?, query).await,
-                Question::Session(of) => session(slot().await?, of, self.local.observer.clone()).await,
+                Question::Session(of) => session(self, slot().await?, of).await,
                 Question::Subscriptions(query) => subscriptions(slot().await?, query).await,
                 Question::Keepers(of) => keepers(slot().await?, of),
                 Question::Timers(query) => self.timers_here(slot().await?, query.clone()).await,
@@ -228,8 +229,13 @@ async fn longest_queues(slot: &Slot, limit: u64) -> Option<Inspected> {
     })
 }
 
-async fn session(slot: &Slot, of: &SessionOf, observer: Arc<dyn Observer>) -> Option<Inspected> {
+async fn session(ops: &Ops, slot: &Slot, of: &SessionOf) -> Option<Inspected> {
     let replica = slot.replica()?;
+    let observer = Arc::clone(&ops.local.observer);
+    let now_ms = ops.local.clock.now_ms();
+    let away_ms = replica.machine.read(|state| state.absence_ms(&of.client, now_ms));
+    // An absence looks too long until the shard has learned of the cluster's last downtime.
+    let is_forgotten = away_ms > FORGOTTEN_AFTER_MS && ops.shards.pending_downtime(&replica).is_none();
     let found = replica.machine.read(|state| {
         let view = state.session(&of.client)?;
         let (queue, _) = state.queue_from(&of.client, 0, clamp_items(of.queue_max), usize::MAX);
@@ -251,7 +257,10 @@ async fn session(slot: &Slot, of: &SessionOf, observer: Arc<dyn Observer>) -> Op
         subscription: Some(subscription),
     });
     Some(Inspected {
-        sessions: vec![facts(&of.client, view)],
+        sessions: vec![SessionFacts {
+            is_forgotten,
+            ..facts(&of.client, view)
+        }],
         subscriptions: subscriptions.collect(),
         queue,
         will,
@@ -371,5 +380,7 @@ fn facts(client: &str, view: SessionView) -> SessionFacts {
         expiry_s: view.expiry_s,
         sent_before: view.sent_before,
         last_disconnect: view.last_disconnect,
+        has_password: view.has_password,
+        is_forgotten: false,
     }
 }
