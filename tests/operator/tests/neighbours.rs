@@ -365,3 +365,40 @@ async fn a_backup_from_just_after_a_group_has_lost_its_members_is_restored() -> 
     std::fs::write(&file, saved)?;
     operate(restored.admin_addr(), &format!("restore {}", file.display())).map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_tenant_of_a_name_reads_nothing_earlier_in_a_stream_of_the_operator() -> Result<()> {
+    let (broker, operator, customer) = start("")?;
+    let admin = broker.admin_addr();
+    let publish = |topic: &str| {
+        let message = json!({"topic": topic, "payload": "x", "qos": 1});
+        operator.post("/api/v1/publish", &message)
+    };
+    operate(admin, "streams declare acme/history acme/# news/#")?;
+    publish("acme/old")?;
+    operate(admin, "tenants delete acme --yes")?;
+    operate(admin, "tenants resume acme")?;
+    add_user(&operator, OWN)?;
+    publish("acme/new")?;
+    // With the second filters, the stream is the tenant's own.
+    for filters in ["acme/# news/#", "acme/#"] {
+        operate(admin, &format!("streams declare acme/history {filters}"))?;
+        for start in ["earliest", "2020-01-01T00:00:00Z"] {
+            let mut reader = connect(&broker, OWN, ConnectOptions::v5("")).await?;
+            reader.subscribe_from("$stream/history/#", 1, Some(start)).await?;
+            let first = reader.receive().await?.publication;
+            ensure!(first.topic().as_str() == "new", "{filters}, {start}");
+        }
+    }
+    let bans = operator.get("/api/v1/bans?filter=shop")?;
+    let ban = bans["items"][0]["value"].as_str().context("no ban")?;
+    operate(admin, &format!("bans remove --revoked {ban}"))?;
+    for (api, sees_old) in [(&operator, true), (&customer, false)] {
+        let stored = api.get("/api/v1/streams/messages?name=acme/history")?.to_string();
+        ensure!(
+            stored.contains("acme/new") && stored.contains("acme/old") == sees_old,
+            "{stored}"
+        );
+    }
+    Ok(())
+}

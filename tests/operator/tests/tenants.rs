@@ -103,7 +103,11 @@ async fn a_tenant_is_billed_suspended_deleted_and_restored_without_touching_its_
     )
     .await?;
     ensure!(door.receive().await?.publication.topic().as_str() == "doors/1");
-    Ok(())
+    // Its own stream was restored after the deletion, so it has its history again.
+    let mut reader =
+        Client::connect(cluster.mqtt_addr(2), login("acme", ConnectOptions::v5("reader"))).await?;
+    reader.subscribe_from("$stream/all", 1, Some("earliest")).await?;
+    reader.receive().await.map(drop)
 }
 
 /// Connects a device whose will would be retained.

@@ -42,10 +42,8 @@ impl AccessState {
             changes.insert(earlier_key(revision), value.map(Message::encode_to_vec));
         }
         for tenant in std::mem::take(&mut self.deletions.dirty) {
-            let value = self
-                .deleted_ms(&tenant)
-                .map(|date_ms| encode_deletion(&tenant, date_ms));
-            changes.insert(named(DELETION, &tenant), value);
+            let value = self.deletions.by_tenant.get(&tenant);
+            changes.insert(named(DELETION, &tenant), value.map(Message::encode_to_vec));
         }
         if std::mem::take(&mut self.is_summary_dirty) {
             changes.insert(vec![SUMMARY], Some(self.encode_summary()));
@@ -67,9 +65,8 @@ impl AccessState {
         let summary = (!self.requests.is_empty()).then(|| (vec![SUMMARY], self.encode_summary()));
         let earlier = self.earlier_rules();
         let earlier = earlier.map(|rules| (earlier_key(rules.revision), rules.encode_to_vec()));
-        let deleted = self.deletions.dates_ms.iter();
-        let deleted =
-            deleted.map(|(tenant, date_ms)| (named(DELETION, tenant), encode_deletion(tenant, *date_ms)));
+        let deleted = self.deletions.by_tenant.iter();
+        let deleted = deleted.map(|(tenant, deletion)| (named(DELETION, tenant), deletion.encode_to_vec()));
         users
             .chain(bans)
             .chain(rules)
@@ -93,8 +90,8 @@ impl AccessState {
                 self.history.by_revision.insert(rules.revision, rules);
             }
             Some(&DELETION) => {
-                let TenantDeletion { tenant, date_ms } = decode(key, value)?;
-                self.deletions.dates_ms.insert(tenant, date_ms);
+                let deletion: TenantDeletion = decode(key, value)?;
+                self.deletions.by_tenant.insert(deletion.tenant.clone(), deletion);
             }
             Some(&SUMMARY) => {
                 let summary: AccessRecord = decode(key, value)?;
@@ -113,11 +110,6 @@ impl AccessState {
         };
         summary.encode_to_vec()
     }
-}
-
-fn encode_deletion(tenant: &str, date_ms: u64) -> Vec<u8> {
-    let tenant = tenant.to_owned();
-    TenantDeletion { tenant, date_ms }.encode_to_vec()
 }
 
 fn earlier_key(revision: u64) -> Vec<u8> {

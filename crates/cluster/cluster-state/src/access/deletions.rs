@@ -2,26 +2,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cluster_proto::TenantDeletion;
+
 /// The most deletions that are remembered. Beyond that, the oldest is forgotten.
 const DELETIONS_MAX: usize = 100_000;
 
 #[derive(Default, Debug)]
 pub(super) struct Deletions {
-    /// The date of each tenant's last deletion.
-    pub(super) dates_ms: BTreeMap<String, u64>,
+    /// Each tenant's last deletion.
+    pub(super) by_tenant: BTreeMap<String, TenantDeletion>,
     /// The tenants whose record has changed since the last checkpoint.
     pub(super) dirty: BTreeSet<String>,
 }
 
 impl Deletions {
-    pub(super) fn record(&mut self, tenant: String, date_ms: u64) {
-        self.dirty.insert(tenant.clone());
-        self.dates_ms.insert(tenant, date_ms);
-        if self.dates_ms.len() > DELETIONS_MAX
-            && let Some((oldest, _)) = self.dates_ms.iter().min_by_key(|(_, date_ms)| **date_ms)
+    pub(super) fn record(&mut self, deletion: TenantDeletion) {
+        self.dirty.insert(deletion.tenant.clone());
+        self.by_tenant.insert(deletion.tenant.clone(), deletion);
+        if self.by_tenant.len() > DELETIONS_MAX
+            && let Some(oldest) = self.by_tenant.values().min_by_key(|deletion| deletion.date_ms)
         {
-            let oldest = oldest.clone();
-            self.dates_ms.remove(&oldest);
+            let oldest = oldest.tenant.clone();
+            self.by_tenant.remove(&oldest);
             self.dirty.insert(oldest);
         }
     }

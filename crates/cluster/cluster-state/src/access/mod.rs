@@ -9,7 +9,8 @@ mod users;
 
 use std::collections::VecDeque;
 
-use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
+use cluster_proto::{ChangeAccess, Date, EarlierRules, RulesRecord, Stream};
+use mqtt_topic::TopicSpace;
 
 pub use bans::{Bans, outlasts};
 use deletions::Deletions;
@@ -82,7 +83,17 @@ impl AccessState {
 
     /// The date at which a tenant was last deleted, in milliseconds since the Unix epoch.
     pub fn deleted_ms(&self, tenant: &str) -> Option<u64> {
-        self.deletions.dates_ms.get(tenant).copied()
+        Some(self.deletions.by_tenant.get(tenant)?.date_ms)
+    }
+
+    /// The first date from which a tenant may read a stream, if its name was deleted before. An own
+    /// stream that was created later has no such limit, so that a restored tenant has its history.
+    pub fn readable_from(&self, space: &TopicSpace, stream: &Stream) -> Option<Date> {
+        let deletion = self.deletions.by_tenant.get(space.name())?;
+        if stream.id > deletion.last_stream && space.owns_stream(&stream.name, &stream.filters) {
+            return None;
+        }
+        Some(Date::from_unix_ms(deletion.date_ms.saturating_add(1)))
     }
 
     /// Whether a user has ever had a password. It stays true, so that removing the last user does
@@ -124,7 +135,7 @@ impl AccessState {
             command.keeps_longer_bans,
         );
         if let Some(deletion) = command.deletion {
-            self.deletions.record(deletion.tenant, deletion.date_ms);
+            self.deletions.record(deletion);
         }
         if self.requests.len() >= REQUESTS_KEPT {
             self.requests.pop_front();

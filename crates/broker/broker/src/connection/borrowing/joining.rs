@@ -59,6 +59,17 @@ pub(in crate::connection) fn choose_stream(
         client.record_refused("subscribe", &subscription.name, code, cause);
         code
     })?;
+    let clock = client.node.cluster.clock();
+    let mut from_ms = from_ms.map(|date_ms| clock.start_of(Date::from_unix_ms(date_ms)));
+    if let (Some(space), Some(stream), Some(from_ms)) = (space, &stream, &mut from_ms)
+        && let Some(first) = client
+            .node
+            .cluster
+            .read_access(|state| state.readable_from(space, stream))
+    {
+        // The date is in the future if the clocks were set back since.
+        *from_ms = clock.time_of(first).min(client.node.clock.now_ms()).max(*from_ms);
+    }
     let sole_filter = stream
         .as_ref()
         .and_then(|stream| stream.filters.first().filter(|_| stream.filters.len() == 1));
@@ -69,7 +80,7 @@ pub(in crate::connection) fn choose_stream(
     subscription.stream = Some(Box::new(StreamChoice {
         name,
         is_filtered: filter.is_some(),
-        from_ms: from_ms.map(|date_ms| client.node.cluster.clock().start_of(Date::from_unix_ms(date_ms))),
+        from_ms,
     }));
     subscription.filter = SubscriptionFilter::Plain(checked);
     // QoS 2 would need an entry in the log for each message.

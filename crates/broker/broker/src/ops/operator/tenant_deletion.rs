@@ -8,6 +8,7 @@ use cluster::StreamError;
 use cluster::proto::{
     ChangeAccess, LevelQuery, SessionQuery, TenantDeletion, TenantQuery, TenantUsage, TimerQuery,
 };
+use cluster::protocol::REUSED_NAMES;
 use futures_util::future::{BoxFuture, try_join_all};
 use mqtt_topic::TopicSpace;
 
@@ -85,16 +86,24 @@ async fn remove_some(
             Err(error) => return Err(error.to_string()),
         }
     }
+    // Timers and wills may have stored messages during this step.
+    record_deletion(operator, space).await?;
     operator.cluster().ops().forget_tenant(space.name()).await;
     Ok(true)
 }
 
-/// Records the date of the deletion, so that no integration brings earlier messages back.
+/// Records the date of the deletion, so that no integration or stream brings earlier messages back.
 async fn record_deletion(operator: &Operator, space: &TopicSpace) -> Result<(), String> {
+    let mut last_stream = 0;
+    if operator.cluster().protocol() >= REUSED_NAMES {
+        let streams = operator.cluster().streams().all();
+        last_stream = streams.iter().map(|stream| stream.id).max().unwrap_or(0);
+    }
     let change = ChangeAccess {
         deletion: Some(TenantDeletion {
             tenant: space.name().to_owned(),
             date_ms: operator.date_of(operator.now_ms()).unix_ms(),
+            last_stream,
         }),
         request: rand::random(),
         ..ChangeAccess::default()

@@ -140,12 +140,7 @@ fn other_holders(operator: &Operator, config: &Config, space: &TopicSpace) -> Ve
     let mut holders = Vec::new();
     for stream in operator.cluster().streams().all().iter() {
         if !space.owns_stream(&stream.name, &stream.filters) && stream.filters.iter().any(overlaps) {
-            let warning = if space.contains(&stream.name) {
-                ". The next tenant of this name can read them, so delete that stream"
-            } else {
-                ""
-            };
-            holders.push(format!("its messages in `{}`{warning}", stream.name));
+            holders.push(format!("its messages in `{}`", stream.name));
         }
     }
     let declared = config

@@ -39,7 +39,14 @@ pub(crate) async fn stored_messages(
     let deadline = Instant::now() + PAGE_DURATION;
     let search = Search::new(&scope, query.publisher).with_topic(&query.topic)?;
     let wall_ms = operator.date().unix_ms();
-    let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
+    let mut search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
+    if let Some(space) = scope.tenant()
+        && let Some(first) = operator
+            .cluster()
+            .read_access(|state| state.readable_from(space, &stream))
+    {
+        search.stored_ms.start = search.stored_ms.start.max(first.unix_ms());
+    }
     let ends = ends_of(&query.after, &stream)?.into_iter().enumerate();
     let opening =
         ends.map(|(partition, end)| BackwardReader::open(&operator, &stream, &search, partition, end));
