@@ -380,6 +380,17 @@ async fn the_next_tenant_of_a_name_reads_nothing_earlier_in_a_stream_of_the_oper
     operate(admin, "tenants resume acme")?;
     add_user(&operator, OWN)?;
     publish("acme/new")?;
+    let (restored, ..) = start("")?;
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("backup.jsonl");
+    std::fs::write(&file, backup(&broker, "")?)?;
+    operate(restored.admin_addr(), &format!("restore {}", file.display()))?;
+    let mut reader = connect(&restored, OWN, ConnectOptions::v5("")).await?;
+    reader
+        .subscribe_from("$stream/history/#", 1, Some("earliest"))
+        .await?;
+    let first = reader.receive().await?.publication;
+    ensure!(first.topic().as_str() == "new", "after a restore");
     // With the second filters, the stream is the tenant's own.
     for filters in ["acme/# news/#", "acme/#"] {
         operate(admin, &format!("streams declare acme/history {filters}"))?;

@@ -1,13 +1,14 @@
-//! The tokens that the deletion of a tenant revokes. They must not open the next tenant of its
-//! name.
+//! What the deletion of a tenant revokes. Its tokens must not open the next tenant of its name, and
+//! that tenant must not read its messages.
 //!
 //! Each revocation is a ban of the kind `token`. So it is listed, backed up and lifted like others.
 
 use std::collections::BTreeMap;
 
 use access::Principal;
-use cluster::proto::BanKind;
-use cluster::{Clock, Cluster, token_digest};
+use cluster::proto::{BanKind, Stream};
+use cluster::{Clock, Cluster, Date, token_digest};
+use mqtt_topic::TopicSpace;
 
 /// The most by which the clock of an issuer may be ahead.
 const AHEAD_MAX_MS: u64 = 60_000;
@@ -50,4 +51,18 @@ pub(crate) fn is_jwt_revoked(cluster: &Cluster, tenant: &str, client: &Principal
         let clock = cluster.clock();
         issued_ms(&client.claims, clock.date_of(clock.now_ms()).unix_ms()) <= revoked_ms
     })
+}
+
+/// The first date from which a tenant may read a stream, if its name was deleted before. An own
+/// stream that was created later has no such limit, so that a restored tenant has its history.
+pub fn readable_from(cluster: &Cluster, space: &TopicSpace, stream: &Stream) -> Option<Date> {
+    let tenant = space.name();
+    let (deleted_ms, last_stream) =
+        cluster.read_access(|state| (state.deleted_ms(tenant), state.last_stream_at_deletion(tenant)));
+    if stream.id > last_stream && space.owns_stream(&stream.name, &stream.filters) {
+        return None;
+    }
+    // After a restore, only the revocation tells of the deletion.
+    let deleted_ms = deleted_ms.max(revoked_ms(cluster, &jwt_ban(tenant)))?;
+    Some(Date::from_unix_ms(deleted_ms.saturating_add(1)))
 }

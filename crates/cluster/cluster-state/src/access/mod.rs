@@ -9,8 +9,7 @@ mod users;
 
 use std::collections::VecDeque;
 
-use cluster_proto::{ChangeAccess, Date, EarlierRules, RulesRecord, Stream};
-use mqtt_topic::TopicSpace;
+use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
 
 pub use bans::{Bans, outlasts};
 use deletions::Deletions;
@@ -86,14 +85,10 @@ impl AccessState {
         Some(self.deletions.by_tenant.get(tenant)?.date_ms)
     }
 
-    /// The first date from which a tenant may read a stream, if its name was deleted before. An own
-    /// stream that was created later has no such limit, so that a restored tenant has its history.
-    pub fn readable_from(&self, space: &TopicSpace, stream: &Stream) -> Option<Date> {
-        let deletion = self.deletions.by_tenant.get(space.name())?;
-        if stream.id > deletion.last_stream && space.owns_stream(&stream.name, &stream.filters) {
-            return None;
-        }
-        Some(Date::from_unix_ms(deletion.date_ms.saturating_add(1)))
+    /// The highest id of a stream when a tenant was last deleted. 0: not known.
+    pub fn last_stream_at_deletion(&self, tenant: &str) -> u64 {
+        let deletion = self.deletions.by_tenant.get(tenant);
+        deletion.map_or(0, |deletion| deletion.last_stream)
     }
 
     /// Whether a user has ever had a password. It stays true, so that removing the last user does

@@ -16,6 +16,7 @@ use mqtt_topic::{StreamFilter, SubscriptionFilter, TopicFilter, TopicName};
 use super::offset::parse_offset;
 use super::partition::store_position_command;
 use super::{Borrower, Borrowing};
+use crate::auth::revoked_tokens::readable_from;
 use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
 use crate::connection::subscribing::Subscriptions;
@@ -62,10 +63,7 @@ pub(in crate::connection) fn choose_stream(
     let clock = client.node.cluster.clock();
     let mut from_ms = from_ms.map(|date_ms| clock.start_of(Date::from_unix_ms(date_ms)));
     if let (Some(space), Some(stream), Some(from_ms)) = (space, &stream, &mut from_ms)
-        && let Some(first) = client
-            .node
-            .cluster
-            .read_access(|state| state.readable_from(space, stream))
+        && let Some(first) = readable_from(&client.node.cluster, space, stream)
     {
         // The date is in the future if the clocks were set back since.
         *from_ms = clock.time_of(first).min(client.node.clock.now_ms()).max(*from_ms);

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use api::encoding::encode;
 use api::{Page, StoredMessage, StoredMessagesQuery, limit_of};
+use broker::auth::revoked_tokens::readable_from;
 use broker::operator::Operator;
 use broker::operator::beginning;
 use cluster::Date;
@@ -41,9 +42,7 @@ pub(crate) async fn stored_messages(
     let wall_ms = operator.date().unix_ms();
     let mut search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
     if let Some(space) = scope.tenant()
-        && let Some(first) = operator
-            .cluster()
-            .read_access(|state| state.readable_from(space, &stream))
+        && let Some(first) = readable_from(operator.cluster(), space, &stream)
     {
         search.stored_ms.start = search.stored_ms.start.max(first.unix_ms());
     }
