@@ -449,6 +449,15 @@ groups:
           summary: The certificates of at least {{ $value }} clients expire soon
           description: These clients will be locked out unless they get new certificates.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClientCertificatesExpire.md'
+      - alert: FlotillaClientIdsTaken
+        expr: sum by (namespace, release) (increase(flotilla_connects_rejected_total{job="flotilla",reason="other_user"}[15m])) > 0
+        for: 20m
+        labels:
+          severity: warning
+        annotations:
+          summary: Clients are kept out because their ids belong to other users
+          description: A device has a new user, or somebody tries foreign ids. `flotilla ctl overview` names the ids.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClientIdsTaken.md'
       - alert: FlotillaClientIdsCollide
         expr: |
           sum by (namespace, release) (rate(flotilla_session_takeovers_total{job="flotilla"}[10m]))

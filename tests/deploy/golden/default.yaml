@@ -107,7 +107,7 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: flotilla-config-784b42e2
+  name: flotilla-config-363fd81c
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -137,18 +137,20 @@ data:
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
     [[listeners]]
+    allow_anonymous = false
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
     [[listeners]]
+    allow_anonymous = false
     bind = "0.0.0.0:8083"
     insecure = true
     name = "ws"
     protocol = "ws"
 ---
 # Source: flotilla/templates/configmap.yaml
-# The hook of the next upgrade reads the size here, since a stopped cluster cannot report it.
+# The next upgrade compares its values with these, since a stopped cluster cannot report them.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -162,6 +164,7 @@ metadata:
     helm.sh/chart: flotilla-0.8.0
 data:
   replicaCount: "3"
+  openListeners: ""
 ---
 # Source: flotilla/templates/services.yaml
 # DNS names for connections between nodes. Also published for pods that are not ready, since a node
@@ -276,7 +279,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.8.0
   annotations:
-    checksum/pods: dc1c906c1820335fc711219911327290c050a50d76bf3b508c7a2014ef0c016c
+    checksum/pods: ba269b631486af436553a1ad2e12c18bdd14ea49a6bb813f940a4e298941e483
 spec:
   serviceName: flotilla-headless
   replicas: 3
@@ -301,7 +304,7 @@ spec:
         app.kubernetes.io/instance: flotilla
       annotations:
         kubectl.kubernetes.io/default-container: flotilla
-        checksum/config: b49cd22d3fffdf87c239878d2a0fa9bdd35f21f7a7714a43a4688d0cfe846e95
+        checksum/config: 2acee5fa1d1e52ea13898155254810a71bc6f6d875f778ba9f3e62837822afb1
     spec:
       serviceAccountName: flotilla
       automountServiceAccountToken: false
@@ -425,7 +428,7 @@ spec:
       volumes:
         - name: config
           configMap:
-            name: flotilla-config-784b42e2
+            name: flotilla-config-363fd81c
         - name: cluster-tls
           secret:
             secretName: flotilla-cluster-tls
@@ -574,11 +577,13 @@ data:
     certificate = "/etc/flotilla/cluster-tls/tls.crt"
     key = "/etc/flotilla/cluster-tls/tls.key"
     [[listeners]]
+    allow_anonymous = false
     bind = "0.0.0.0:1883"
     insecure = true
     name = "mqtt"
     protocol = "tcp"
     [[listeners]]
+    allow_anonymous = false
     bind = "0.0.0.0:8083"
     insecure = true
     name = "ws"
@@ -757,7 +762,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: flotilla-upgrade-d9bf8cf6
+  name: flotilla-upgrade-683d8d5d
   namespace: mqtt
   labels:
     app.kubernetes.io/name: flotilla
@@ -820,6 +825,14 @@ spec:
                 key: replicaCount
                 name: flotilla-size
                 optional: true
+          - name: PREVIOUS_OPEN_LISTENERS
+            valueFrom:
+              configMapKeyRef:
+                key: openListeners
+                name: flotilla-size
+                optional: true
+          - name: LISTENERS_CLOSED_BY_DEFAULT
+            value: mqtt,ws
           resources:
             limits:
               memory: 256Mi
