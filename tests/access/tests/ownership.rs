@@ -1,7 +1,7 @@
 //! A session belongs to its user, until that user is removed.
 
 use anyhow::{Context, Result, ensure};
-use harness::{Client, ConnectOptions, LIMIT, Message, ctl, wait_for};
+use harness::{Client, Cluster, ClusterOptions, ConnectOptions, LIMIT, Message, ctl, wait_for};
 use mqtt_codec::ReasonCode::{self, ClientIdentifierNotValid};
 
 use crate::common::*;
@@ -83,6 +83,36 @@ async fn a_removed_user_frees_its_ids_but_the_user_of_a_token_is_never_removed()
     world.reloaded().await?;
     expect_new_session(world.client(CARL, session("of-file")).await?, "of-file").await?;
     expect_kept_out(&world, session("of-token")).await
+}
+
+#[tokio::test]
+async fn a_user_that_only_one_node_has_is_not_removed_even_while_that_node_is_down() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::of(3, "[auth]\npassword_file = 'users'\n"))?;
+    let (_, without_anna) = MADE_BY_MOSQUITTO.split_once('\n').context("two lines")?;
+    for (node, users) in [MADE_BY_MOSQUITTO, without_anna, without_anna]
+        .into_iter()
+        .enumerate()
+    {
+        std::fs::write(cluster.config_path(node).with_file_name("users"), users)?;
+    }
+    cluster.launch_all(3 * LIMIT)?;
+    let of = |(user, password): (&str, &str)| session("pump").credentials(user, password.as_bytes());
+    let owner = Client::connect(cluster.mqtt_addr(0), of(ANNA)).await?;
+    owner.disconnect().await?;
+    let other_node = cluster.mqtt_addr(1);
+    let answer = async || {
+        let mut client = Client::open(other_node).await?;
+        client.send_connect(of(CARL)).await?;
+        anyhow::Ok(client.expect_connack().await?.reason_code)
+    };
+    let is_kept_out = async || answer().await.is_ok_and(|code| code == ClientIdentifierNotValid);
+    wait_for(is_kept_out, LIMIT).await?;
+    cluster.stop(0)?;
+    wait_for(is_kept_out, 3 * LIMIT).await?;
+    cluster.restart(0)?;
+    let owner = Client::connect(cluster.mqtt_addr(0), of(ANNA)).await?;
+    ensure!(owner.connack().session_present);
+    Ok(())
 }
 
 #[tokio::test]

@@ -80,6 +80,7 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
             found.answer = Some(Answer::Top(top));
         }
         Question::Trace(poll) => found.answer = node.audit.traces.poll(poll).map(Answer::Trace),
+        Question::User(of) => found.answer = Some(Answer::HasUser(node.authenticator.has_user(&of.name))),
         // The cluster answers these itself.
         Question::ChangeSubscription(_) | Question::Counts(_) | Question::Settings(_) => {}
         Question::Sessions(_) | Question::Session(_) | Question::Subscriptions(_) | Question::Keepers(_) => {}

@@ -275,6 +275,7 @@ impl Ops {
                 | Question::Top(_)
                 | Question::TenantsTraffic(_)
                 | Question::Tokens(_)
+                | Question::User(_)
         );
         // This node is not among the members before it has joined, and after it has left.
         let others = self

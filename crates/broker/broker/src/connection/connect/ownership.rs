@@ -40,7 +40,7 @@ pub(super) async fn connect_again(
         Some("certificate")
     } else if session.is_forgotten {
         Some("absence")
-    } else if had_password && !session.user.is_empty() && !node.authenticator.has_user(&session.user) {
+    } else if had_password && is_removed(node, &session.user).await {
         Some("user_removed")
     } else {
         return Ok(refusal);
@@ -57,6 +57,11 @@ pub(super) async fn connect_again(
             previous_user = ?cluster::shown_user(&session.user), reason);
     }
     Ok(answer)
+}
+
+async fn is_removed(node: &Node, user: &str) -> bool {
+    let is_missing_here = !user.is_empty() && !node.authenticator.has_user(user);
+    is_missing_here && node.cluster.ops().lacks_user_everywhere(user).await
 }
 
 fn is_named_by_certificate(config: &Config, access: &ClientAccess) -> bool {

@@ -44,6 +44,19 @@ impl Ops {
         found.map(|found| found.has_takers).unwrap_or_default()
     }
 
+    /// Whether all members say that they do not have a user. One node cannot tell: its password file
+    /// or its copy of the cluster's users may be behind.
+    pub async fn lacks_user_everywhere(&self, name: &str) -> bool {
+        if !self.meta.uses_protocol(cluster_state::protocol::REUSED_NAMES) {
+            return false;
+        }
+        let name = name.to_owned();
+        let question = Question::User(cluster_proto::UserOf { name });
+        let all = self.ask_nodes(question, |found| [found.answer]).await;
+        let mut answers = all.found.iter();
+        all.missing.is_empty() && answers.all(|(_, answer)| matches!(answer, Some(Answer::HasUser(false))))
+    }
+
     /// A page of the clients that are connected from a range of IP addresses.
     pub async fn clients_at(&self, query: ClientsAt) -> Gathered<Vec<String>> {
         let limit = query.limit as usize;

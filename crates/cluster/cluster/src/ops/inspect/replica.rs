@@ -114,7 +114,8 @@ impl Ops {
                 | Question::ForgetAnswers(_)
                 | Question::Story(_)
                 | Question::Takers(_)
-                | Question::Trace(_) => Some(self.local.observer.answer(question)),
+                | Question::Trace(_)
+                | Question::User(_) => Some(self.local.observer.answer(question)),
                 Question::ClientsAt(_)
                 | Question::Connected(_)
                 | Question::ForgetTenant(_)
