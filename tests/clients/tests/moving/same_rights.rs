@@ -48,7 +48,7 @@ async fn random_configurations_permit_no_more_after_the_import() -> Result<()> {
             .with_context(|| format!("seed {seed}: {setup:#?}"))?;
         actions.extend(rights.into_iter().map(|(_, action, _)| action));
     }
-    assert_eq!(Vec::from_iter(actions), ["connect", "publish", "receive"]);
+    assert_eq!(Vec::from_iter(actions), ["connect", "join", "publish", "receive"]);
     Ok(())
 }
 
@@ -72,7 +72,9 @@ async fn compare(setup: &Setup) -> Result<BTreeSet<Right>> {
     let gained: Vec<_> = after.difference(&before).collect();
     ensure!(gained.is_empty(), "gained: {gained:?}");
     // Dynamic security checks filters and topics apart, which rules can only approach from below.
-    let is_exact = |right: &&Right| !setup.has_dynamic_security || right.1 != "receive";
+    // An ACL file grants every subscription, even if it then delivers nothing.
+    let is_exact =
+        |right: &&Right| right.1 != "join" && (!setup.has_dynamic_security || right.1 != "receive");
     let lost: Vec<_> = before.difference(&after).filter(is_exact).collect();
     ensure!(lost.is_empty(), "lost: {lost:?}");
     Ok(after)
@@ -102,6 +104,11 @@ async fn rights(listeners: &[(SocketAddr, bool)]) -> Result<BTreeSet<Right>> {
         for topic in TOPICS {
             if !client.publish(Message::new(topic, "").qos(1)).await?.is_error() {
                 rights.insert((id.clone(), "publish", topic.to_owned()));
+            }
+            let group = format!("$share/workers/{topic}");
+            if !client.subscribe(&group, 0).await?.is_error() {
+                rights.insert((id.clone(), "join", topic.to_owned()));
+                client.unsubscribe(&group).await?;
             }
         }
     }

@@ -213,8 +213,8 @@ impl Reader<'_> {
 fn check_literal(text: &str) -> Result<(), String> {
     if ["${", "%u", "%c"].iter().any(|begin| text.contains(begin)) {
         return Err(format!(
-            "the placeholder in `{text}` is not supported here: EMQX 5 has `${{username}}`, `${{clientid}}` and \
-             `${{cert_common_name}}`; `%u` and `%c` need the `--conf` of EMQX 4"
+            "the placeholder in `{text}` is not supported here: except in `eq`, EMQX 5 has `${{username}}`, \
+             `${{clientid}}` and `${{cert_common_name}}`; `%u` and `%c` need the `--conf` of EMQX 4"
         ));
     }
     Ok(())

@@ -49,9 +49,9 @@ struct Client {
     iterations: Option<u32>,
     #[serde(default)]
     roles: Vec<Ranked>,
-    #[serde(rename = "textname")]
+    #[serde(rename = "textname", alias = "textName")]
     _name: Option<String>,
-    #[serde(rename = "textdescription")]
+    #[serde(rename = "textdescription", alias = "textDescription")]
     _description: Option<String>,
 }
 
@@ -63,9 +63,9 @@ struct ClientGroup {
     roles: Vec<Ranked>,
     #[serde(default)]
     clients: Vec<Ranked>,
-    #[serde(rename = "textname")]
+    #[serde(rename = "textname", alias = "textName")]
     _name: Option<String>,
-    #[serde(rename = "textdescription")]
+    #[serde(rename = "textdescription", alias = "textDescription")]
     _description: Option<String>,
 }
 
@@ -86,9 +86,9 @@ struct Role {
     #[serde(default)]
     acls: Vec<Acl>,
     allowwildcardsubs: Option<bool>,
-    #[serde(rename = "textname")]
+    #[serde(rename = "textname", alias = "textName")]
     _name: Option<String>,
-    #[serde(rename = "textdescription")]
+    #[serde(rename = "textdescription", alias = "textDescription")]
     _description: Option<String>,
 }
 
@@ -164,6 +164,13 @@ pub(super) fn import(
         "",
         "there is no `$CONTROL` topic: change users and rules with `flotilla ctl`, or in their files",
     );
+    if !file.default_access.subscribe {
+        // Mosquitto matches its ACLs against `$share/NAME/` too, and rules cannot.
+        output.section("mqtt").set("shared_subscription_available", false);
+        let text = "shared subscriptions are turned off, since each reader of a topic could join its groups \
+                    and take their messages: to accept that, remove `mqtt.shared_subscription_available`";
+        findings.warning(&SourceLine::new(path, 0), "defaultACLAccess", text);
+    }
     output.users = Some(users);
     output.rules = Some(rules.text("dynamic-security.json"));
     Ok(())

@@ -125,6 +125,27 @@ fn user_with_another_client_id_gets_no_default_rights() {
 }
 
 #[test]
+fn shared_subscriptions_stay_only_if_all_may_subscribe_by_default() {
+    for (default, available) in [(true, None), (false, Some("false"))] {
+        let text = FILE.replace("\"subscribe\": false", &format!("\"subscribe\": {default}"));
+        let mut output = imported(&text).0;
+        assert_eq!(
+            output.section("mqtt").get("shared_subscription_available"),
+            available
+        );
+    }
+}
+
+#[test]
+fn descriptions_are_read_as_mosquitto_ctrl_spells_them() {
+    let described = FILE.replace(r#""disabled": true"#, r#""disabled": true, "textName": "Carl""#);
+    assert_eq!(
+        imported(&described).0.files[0].text,
+        imported(FILE).0.files[0].text
+    );
+}
+
+#[test]
 fn denials_without_an_equivalent_are_errors() {
     let guard = r#""subscribePattern", "topic": "house/safe/#""#;
     for kind in ["subscribeLiteral", "subscribeLater"] {
