@@ -6,7 +6,8 @@ use utoipa::ToSchema;
 /// The file in the data directory with the token of a node that has none configured.
 pub const LOCAL_TOKEN_FILE: &str = "API_TOKEN";
 /// Start of the text of a 401 response that asks for that token. The rest is the file's path.
-pub const LOCAL_TOKEN_NEEDED: &str = "this cluster has users or rules, so the API needs the token in ";
+pub const LOCAL_TOKEN_NEEDED: &str =
+    "this cluster has users or rules, so the API needs the token that each start writes to ";
 
 names!(GrantedBy: ["token", "loopback", "jwt"]);
 
