@@ -3037,7 +3037,7 @@ pub struct Inspect {
     pub shard: u32,
     #[prost(
         oneof = "inspect::Question",
-        tags = "2, 3, 4, 5, 10, 18, 19, 23, 25, 7, 8, 15, 9, 11, 12, 13, 14, 20, 21, 22, 24, 26, 28, 16, 17, 27"
+        tags = "2, 3, 4, 5, 10, 18, 19, 23, 25, 7, 8, 15, 9, 11, 12, 13, 14, 20, 21, 22, 24, 26, 28, 29, 16, 17, 27"
     )]
     pub question: ::core::option::Option<inspect::Question>,
 }
@@ -3101,6 +3101,8 @@ pub mod inspect {
         /// Since protocol 10.
         #[prost(message, tag = "28")]
         Takers(super::TakersOf),
+        #[prost(message, tag = "29")]
+        User(super::UserOf),
         /// Requests that change something on the node.
         #[prost(message, tag = "16")]
         ChangeSubscription(super::ChangeSubscription),
@@ -3488,6 +3490,12 @@ pub struct TakersOf {
     #[prost(string, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Asks whether a user is in a node's password files, or in its copy of the cluster's users.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UserOf {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
 /// The answer to an `Inspect`: either a list, or one `answer`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Inspected {
@@ -3530,7 +3538,10 @@ pub struct Inspected {
     /// Occurrences of each kind that match the query, regardless of its `kind` and `limit`.
     #[prost(message, repeated, tag = "9")]
     pub refusal_counts: ::prost::alloc::vec::Vec<RefusalCount>,
-    #[prost(oneof = "inspected::Answer", tags = "4, 13, 14, 17, 18, 21, 22, 23, 25, 26")]
+    #[prost(
+        oneof = "inspected::Answer",
+        tags = "4, 13, 14, 17, 18, 21, 22, 23, 25, 26, 28"
+    )]
     pub answer: ::core::option::Option<inspected::Answer>,
 }
 /// Nested message and enum types in `Inspected`.
@@ -3558,6 +3569,8 @@ pub mod inspected {
         Command(super::CommandPage),
         #[prost(message, tag = "26")]
         Tokens(super::BoundTokens),
+        #[prost(bool, tag = "28")]
+        HasUser(bool),
     }
 }
 /// A session's will, without its payload.

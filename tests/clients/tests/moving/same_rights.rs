@@ -108,7 +108,7 @@ async fn rights(listeners: &[(SocketAddr, bool)]) -> Result<BTreeSet<Right>> {
             let group = format!("$share/workers/{topic}");
             if !client.subscribe(&group, 0).await?.is_error() {
                 rights.insert((id.clone(), "join", topic.to_owned()));
-                client.unsubscribe(&group).await?;
+                client.unsubscribe(&[&group]).await?;
             }
         }
     }
