@@ -116,7 +116,8 @@ fn certificates_beside_dynamic_security_cause_a_warning() {
             "{FIRST}cafile ca.pem\ncertfile cert.pem\nkeyfile key.pem\nrequire_certificate true\n\
              use_identity_as_username {uses_names}\nplugin mosquitto_dynamic_security.so\nplugin_opt_config_file data\n"
         );
-        let findings = import_to(Destination::Folder, &[("mosquitto.conf", &conf), ("data", "{}")]).2;
+        let data = r#"{"defaultACLAccess": {"subscribe": true}}"#;
+        let findings = import_to(Destination::Folder, &[("mosquitto.conf", &conf), ("data", data)]).2;
         assert_eq!(lines(&findings, Severity::Warning), warned, "{findings}");
     }
 }
