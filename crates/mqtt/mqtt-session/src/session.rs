@@ -26,7 +26,7 @@ use crate::publish_check::has_valid_payload_format;
 use crate::send_window::SendWindow;
 use crate::subscribe::{self, SubscribeRequest};
 pub use disallowed_text::DisallowedText;
-use gap::Gap;
+use gap::Gaps;
 pub use gap::MISSED_PROPERTY;
 
 /// A task for the broker.
@@ -95,7 +95,7 @@ pub struct Session {
     /// all, and of those with QoS 2.
     in_flight_before: (u16, u16),
     /// The missed messages that the client has not been told of.
-    gap: Option<Box<Gap>>,
+    gaps: Option<Box<Gaps>>,
 }
 
 /// The QoS 2 messages of shared subscriptions that a session in memory has sent, by their numbers.
@@ -159,7 +159,7 @@ impl Session {
             keep_alive: KeepAlive::new(handshake.keep_alive, now_ms),
             sent_before: resumed.sent_before,
             in_flight_before: (window_before, window_before),
-            gap: None,
+            gaps: None,
             limits,
         }
     }
@@ -637,6 +637,7 @@ impl Session {
                 return DeliveryOutcome::QueueFull(dropped + 1);
             }
             self.miss_oldest(1);
+            self.approach_gap(1);
             dropped += 1;
         }
         self.outbound.enqueue(delivery);
@@ -811,7 +812,9 @@ impl Session {
 
     /// Drops the queued messages for which `keeps` returns `false`. Returns their number.
     pub fn retain_queued(&mut self, keeps: impl FnMut(&Delivery) -> bool) -> usize {
-        self.outbound.retain_queued(keeps)
+        let dropped = self.outbound.retain_queued(keeps);
+        self.approach_gap(dropped as u64);
+        dropped
     }
 
     /// Whether `take_finished` has anything to report.

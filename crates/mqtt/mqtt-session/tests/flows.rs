@@ -684,3 +684,29 @@ fn qos_2_without_pubrel_grows_with_the_room_and_keeps_its_limit_without_any() {
     assert!(is_taken(3, 20_000, 6000));
     assert!(!is_taken(4, 14_000, 6000));
 }
+
+#[test]
+fn each_gap_in_a_queue_in_memory_is_announced_by_the_message_behind_it() {
+    let mut server = Server::new(|_| {}, None);
+    // Two messages are in flight, and two wait, each behind a gap.
+    for missed in [0, 0, 3, 5] {
+        if missed > 0 {
+            server.session.miss_new(missed);
+        }
+        server.deliver(QoS::AtLeastOnce);
+    }
+    server.session.miss_new(7);
+    assert_eq!(server.sent().len(), 2);
+    for packet_id in [1, 2] {
+        server.take(Packet::PubAck(ack(id(packet_id)))).unwrap();
+        server.session.send_next(server.now, &mut server.out).unwrap();
+    }
+    server.take(Packet::PubAck(ack(id(3)))).unwrap();
+    server.deliver(QoS::AtLeastOnce);
+    let notice = |packet: Packet| match packet {
+        Packet::Publish(publish) => publish.publication.properties().user_properties[0].1.to_string(),
+        other => panic!("{other:?}"),
+    };
+    let notices: Vec<String> = server.sent().into_iter().map(notice).collect();
+    assert_eq!(notices, ["3", "5", "7"]);
+}
