@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 pub const LOCAL_TOKEN_FILE: &str = "API_TOKEN";
 /// Start of the text of a 401 response that asks for that token. The rest is the file's path.
 pub const LOCAL_TOKEN_NEEDED: &str =
-    "this cluster has users or rules, so the API needs the token that each start writes to ";
+    "this cluster has users or rules, and each start writes a new token: the API needs the token in ";
 
 names!(GrantedBy: ["token", "loopback", "jwt"]);
 
