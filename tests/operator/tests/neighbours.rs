@@ -389,6 +389,7 @@ async fn the_next_tenant_of_a_name_reads_nothing_earlier_in_a_stream_of_the_oper
     reader
         .subscribe_from("$stream/history/#", 1, Some("earliest"))
         .await?;
+    operate(restored.admin_addr(), "publish acme/new x")?;
     let first = reader.receive().await?.publication;
     ensure!(first.topic().as_str() == "new", "after a restore");
     // With the second filters, the stream is the tenant's own.
