@@ -151,8 +151,9 @@ pub(super) fn import(
             findings.warning(&place, name, text);
         }
     }
+    let mut lines = LineFinder::new(&text);
     for role in &mut file.roles {
-        let place = SourceLine::new(path, LineFinder::new(&text).find(&role.rolename));
+        let place = SourceLine::new(path, lines.find(&role.rolename));
         role.check(fills_names, &place, findings);
     }
     let rules = file.rules(&mut |name, problem| {
@@ -258,8 +259,9 @@ impl Client {
 impl File {
     fn rules(&self, refuse: &mut dyn FnMut(&str, String)) -> RulesText {
         let mut rules = RulesText::default();
-        for (index, (names, members)) in self.by_permissions().into_iter().enumerate() {
-            let decisions = Decisions::new(&self.acls(&self.roles_of(members[0])), self.default_access);
+        let named = ByName::of(self);
+        for (index, (names, members)) in self.by_permissions(&named).into_iter().enumerate() {
+            let decisions = Decisions::new(&named.acls(&named.roles_of(members[0])), self.default_access);
             let mut write = || -> Result<(), Unwritable> {
                 let conditions = match &members[..] {
                     [client] => client.conditions(),
@@ -282,10 +284,9 @@ impl File {
                 refuse(&members[0].username, problem.to_string());
             }
         }
-        let anonymous = self.anonymous_group.as_ref();
-        let group = anonymous.and_then(|name| self.groups.iter().find(|group| group.groupname == *name));
-        if let Some(group) = group {
-            let decisions = Decisions::new(&self.acls(&ranked(&group.roles)), self.default_access);
+        let anonymous = self.anonymous_group.as_deref();
+        if let Some(group) = anonymous.and_then(|name| named.groups.get(name)) {
+            let decisions = Decisions::new(&named.acls(&ranked(&group.roles)), self.default_access);
             if let Err(problem) = decisions.write(&mut rules, &[("anonymous", String::new())]) {
                 refuse(&group.groupname, problem.to_string());
             }
@@ -323,10 +324,10 @@ impl File {
 
     /// Groups clients with the same roles and groups, and returns the names of these with the
     /// clients.
-    fn by_permissions(&self) -> Vec<(Vec<String>, Vec<&Client>)> {
+    fn by_permissions(&self, named: &ByName) -> Vec<(Vec<String>, Vec<&Client>)> {
         let mut grouped: BTreeMap<_, Vec<&Client>> = BTreeMap::new();
         for client in self.clients.iter().filter(|client| !client.disabled) {
-            let key = (ranked(&client.roles), self.groups_of(client));
+            let key = (ranked(&client.roles), named.groups_of(client));
             // Clients with a fixed client id are not grouped: their rules name the user and the
             // client id.
             let alone = client.clientid.as_ref().map(|_| &client.username);
@@ -336,33 +337,52 @@ impl File {
             |(((roles, groups), _), clients)| (([roles, groups] as [Vec<String>; 2]).concat(), clients);
         grouped.into_iter().map(names).collect()
     }
+}
 
-    /// The groups of a client by priority.
-    fn groups_of(&self, client: &Client) -> Vec<String> {
-        let mut groups = Vec::new();
-        for group in &self.groups {
-            if let Some(member) = group.clients.iter().find(|member| member.name == client.username) {
-                groups.push(Ranked {
+/// The roles and groups of a file by name. The first of a name counts.
+#[derive(Default)]
+struct ByName<'a> {
+    roles: BTreeMap<&'a str, &'a Role>,
+    groups: BTreeMap<&'a str, &'a ClientGroup>,
+    /// The groups of each user.
+    memberships: BTreeMap<&'a str, Vec<Ranked>>,
+}
+
+impl<'a> ByName<'a> {
+    fn of(file: &'a File) -> Self {
+        let mut named = Self::default();
+        for role in &file.roles {
+            named.roles.entry(&role.rolename).or_insert(role);
+        }
+        for group in &file.groups {
+            named.groups.entry(&group.groupname).or_insert(group);
+            for member in &group.clients {
+                named.memberships.entry(&member.name).or_default().push(Ranked {
                     name: group.groupname.clone(),
                     priority: member.priority,
                 });
             }
         }
-        ranked(&groups)
+        named
+    }
+
+    /// The groups of a client by priority.
+    fn groups_of(&self, client: &Client) -> Vec<String> {
+        let groups = self.memberships.get(client.username.as_str());
+        groups.map(|groups| ranked(groups)).unwrap_or_default()
     }
 
     /// The roles of a client in order of precedence: its own, then those of its groups.
     fn roles_of(&self, client: &Client) -> Vec<String> {
         let mut roles = ranked(&client.roles);
         for name in self.groups_of(client) {
-            let group = self.groups.iter().find(|group| group.groupname == name);
-            roles.extend(group.iter().flat_map(|group| ranked(&group.roles)));
+            roles.extend(ranked(&self.groups[name.as_str()].roles));
         }
         roles
     }
 
     fn acls(&self, roles: &[String]) -> Vec<Acl> {
-        let find = |name: &String| self.roles.iter().find(|role| role.rolename == *name);
+        let find = |name: &String| self.roles.get(name.as_str());
         let mut all = Vec::new();
         for role in roles.iter().filter_map(find) {
             let mut acls = role.acls.clone();
