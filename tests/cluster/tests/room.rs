@@ -257,8 +257,8 @@ async fn fill_restart_and_delete(kind: Kind) -> Result<()> {
     small.ctl(&format!("shares declare {GROUP}"))?;
     let accepted = small.fill(kind).await?;
     let (shown_as, size) = kind.shown_as();
-    // A filter is also stored in the announcements of its shard, and in the routes.
-    let copies = if matches!(kind, Kind::Subscriptions) { 3 } else { 1 };
+    // A filter is stored in its shard, and takes three times its length in the unpacked routes.
+    let copies = if matches!(kind, Kind::Subscriptions) { 4 } else { 1 };
     ensure!(
         accepted * size * copies >= STORED_MIN,
         "refused after only {accepted} items: {}{}",
