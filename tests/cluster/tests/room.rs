@@ -22,8 +22,8 @@ const STORED_MAX: usize = 200 << 20;
 const ITEM: usize = 60_000;
 /// The largest size of properties that a receipt repeats.
 const RECEIPT: usize = 15_000;
-/// A refusal is final if it lasts this many attempts: a checkpoint may free some room.
-const REFUSALS: usize = 20;
+/// A refusal is final if it lasts this long: the pace renews itself, and a checkpoint may free room.
+const REFUSED_FOR: Duration = Duration::from_secs(5);
 const WITHIN: Duration = Duration::from_secs(60);
 const GROUP: &str = "$share/workers/orders";
 
@@ -193,16 +193,18 @@ impl SmallCluster {
 
     /// Stores items until they are refused. Returns the number of accepted ones.
     async fn fill(&self, kind: Kind) -> Result<usize> {
-        let (mut accepted, mut refusals) = (0, 0);
+        let mut accepted = 0;
         while accepted * kind.shown_as().1 < STORED_MAX {
-            let stored = kind.store(&self.cluster, accepted).await;
-            if stored.with_context(|| self.ctl("overview").unwrap_or_default())? {
-                (accepted, refusals) = (accepted + 1, 0);
-            } else if refusals == REFUSALS {
+            let mut stored = Ok(false);
+            let is_not_refused = async || {
+                stored = kind.store(&self.cluster, accepted).await;
+                !matches!(stored, Ok(false))
+            };
+            if wait_for(is_not_refused, REFUSED_FOR).await.is_err() {
                 return Ok(accepted);
-            } else {
-                refusals += 1;
             }
+            stored.with_context(|| self.ctl("overview").unwrap_or_default())?;
+            accepted += 1;
         }
         bail!("{accepted} items were accepted, more than the disks hold")
     }
