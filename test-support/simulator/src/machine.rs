@@ -355,6 +355,9 @@ impl Machine {
         if let Some(messages) = self.options.in_flight_min {
             config.limits.in_flight_min = messages;
         }
+        if let Some(seconds) = self.options.session_expiry_max_s {
+            config.limits.session_expiry_max = Some(broker::config::TimeSpan::from_secs(seconds));
+        }
         config.mqtt.presence_events = self.options.features.export;
         if self.options.features.commands {
             configure_commands(&mut config.mqtt);

@@ -69,6 +69,8 @@ pub struct Options {
     pub has_fault_codes: bool,
     /// Replaces the default of `limits.in_flight_min`.
     pub in_flight_min: Option<u16>,
+    /// The value of `limits.session_expiry_max`.
+    pub session_expiry_max_s: Option<u64>,
     /// The limits of queues and streams.
     pub queues: QueueLimits,
     /// The disks and memory budgets of the machines, in turn. Without any, they are never filled.
@@ -130,6 +132,7 @@ impl Options {
             prefers_connected: true,
             has_fault_codes: false,
             in_flight_min: None,
+            session_expiry_max_s: None,
             queues: QueueLimits::default(),
             sizes: &[],
             features: Features::default(),

@@ -178,17 +178,23 @@ async fn holiday(world: &World) -> Result<()> {
     Ok(())
 }
 
+fn with_a_week(seed: u64) -> Options {
+    let mut options = few(seed, 82_000);
+    options.session_expiry_max_s = Some(7 * 24 * 3600);
+    options
+}
+
 #[test]
 fn a_holiday_does_not_count_against_the_limit_of_sessions() {
     for_seeds("a_holiday_does_not_count_against_the_limit_of_sessions", |seed| {
-        run(&few(seed, 82_000), async |world| holiday(&world).await)
+        run(&with_a_week(seed), async |world| holiday(&world).await)
     });
 }
 
 #[test]
 fn sessions_that_a_holiday_ends_are_caught() {
     is_caught("the holiday has ended", |seed| {
-        let mut options = few(seed, 82_000);
+        let mut options = with_a_week(seed);
         options.faults.counts_downtime = true;
         run(&options, async |world| holiday(&world).await)
     });
