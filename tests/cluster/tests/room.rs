@@ -22,7 +22,8 @@ const STORED_MAX: usize = 200 << 20;
 const ITEM: usize = 60_000;
 /// The largest size of properties that a receipt repeats.
 const RECEIPT: usize = 15_000;
-/// A refusal is final if it lasts this long: the pace renews itself, and a checkpoint may free room.
+/// A refusal is final if it lasts this long. A node also refuses for a moment after a burst, and a
+/// checkpoint may free some room.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
 const WITHIN: Duration = Duration::from_secs(60);
 const GROUP: &str = "$share/workers/orders";
@@ -259,7 +260,7 @@ async fn fill_restart_and_delete(kind: Kind) -> Result<()> {
     small.ctl(&format!("shares declare {GROUP}"))?;
     let accepted = small.fill(kind).await?;
     let (shown_as, size) = kind.shown_as();
-    // A filter is stored in its shard, and takes three times its length in the unpacked routes.
+    // On disk, a filter takes its length once in its shard, and three times more as a route.
     let copies = if matches!(kind, Kind::Subscriptions) { 4 } else { 1 };
     ensure!(
         accepted * size * copies >= STORED_MIN,

@@ -62,7 +62,8 @@ pub fn readable_from(cluster: &Cluster, space: &TopicSpace, stream: &Stream) -> 
     if stream.id > last_stream && space.owns_stream(&stream.name, &stream.filters) {
         return None;
     }
-    // After a restore, only the revocation tells of the deletion, and only its second.
+    // A restored cluster has no record of the deletion, so the date of the revocation counts.
+    // Backups round that date down to the second, so the whole second is hidden.
     let margin_ms = if deleted_ms.is_some() { 1 } else { 1000 };
     let deleted_ms = deleted_ms.max(revoked_ms(cluster, &jwt_ban(tenant)))?;
     Some(Date::from_unix_ms(deleted_ms.saturating_add(margin_ms)))
