@@ -535,6 +535,9 @@ pub struct Stream {
     /// See `RewindGroup`.
     #[prost(bool, tag = "22")]
     pub rewind_keeps_backlog: bool,
+    /// A consumer's own record of its offsets, the one that changed last at the end. Since protocol 10.
+    #[prost(message, repeated, tag = "23")]
+    pub positions: ::prost::alloc::vec::Vec<ConsumerOffset>,
 }
 /// A consumer group's committed offset in Kafka.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -552,6 +555,15 @@ pub struct ConsumerOffset {
 pub struct ConsumerOffsets {
     #[prost(message, repeated, tag = "1")]
     pub offsets: ::prost::alloc::vec::Vec<ConsumerOffset>,
+}
+/// Adds to `Stream.positions`. The stream keeps its version.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NotePositions {
+    #[prost(message, repeated, tag = "1")]
+    pub offsets: ::prost::alloc::vec::Vec<ConsumerOffset>,
+    /// Refused unless the stream has this epoch. Absent: the offsets are from a backup, and replace none.
+    #[prost(uint64, optional, tag = "2")]
+    pub runner_epoch: ::core::option::Option<u64>,
 }
 /// A command of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -582,7 +594,7 @@ pub mod change_stream {
 /// Sets one field of an integration's `Stream`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeIntegration {
-    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "change_integration::Field", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub field: ::core::option::Option<change_integration::Field>,
 }
 /// Nested message and enum types in `ChangeIntegration`.
@@ -603,6 +615,9 @@ pub mod change_integration {
         Runner(u64),
         #[prost(message, tag = "6")]
         RestoredOffsets(super::ConsumerOffsets),
+        /// Since protocol 10.
+        #[prost(message, tag = "7")]
+        Positions(super::NotePositions),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,7 +30,7 @@ const CLOSED: &str = "
     GET streams/backup, POST streams/backup, GET streams/backup/messages, GET tenants/{tenant}/deletion,
     POST tenants/{tenant}/deletion, PUT tenants/{tenant}/suspension, DELETE tenants/{tenant}/suspension,
     POST cluster/backups, POST cluster/open, PUT cluster/original, GET integrations/offsets,
-    POST integrations/offsets, GET timers/backup, POST timers/backup, GET top, GET trace";
+    POST integrations/offsets, PUT integrations/offsets, GET timers/backup, POST timers/backup, GET top, GET trace";
 
 /// Requests without a tenant's name. Their answers show the caller's own, and no other.
 const LISTS: &str = "

@@ -26,7 +26,7 @@ use crate::inlet::Inlet;
 use crate::message::Message;
 use crate::pace::{Backoff, Pace};
 use crate::shape::{Shape, identify};
-use crate::target::{BATCH_MESSAGES, CommittedOffsets, Context, Target};
+use crate::target::{BATCH_MESSAGES, Context, Target};
 use batch::Batch;
 use letters::Letter;
 pub(crate) use record::mark_as_consumed;
@@ -44,11 +44,6 @@ pub trait Log: Send + Sync {
         context: &'a Context,
         consumer: &'a Consumer,
     ) -> BoxFuture<'a, Result<(), Arc<Failure>>>;
-
-    /// The first unfinished record of each partition, for a backup.
-    fn committed_offsets<'a>(&'a self, _context: &'a Context) -> BoxFuture<'a, CommittedOffsets> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
-    }
 }
 
 /// Reads the partitions of a [`Log`], from their first unfinished records on.
@@ -158,10 +153,6 @@ impl Target for ConsumerTarget {
 
     fn preview(&self, message: &Message) -> Result<String, String> {
         self.consumer.shape.preview(message)
-    }
-
-    fn committed_offsets<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, CommittedOffsets> {
-        self.log.committed_offsets(context)
     }
 
     fn serve<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, ()> {

@@ -36,6 +36,7 @@ pub struct Definition {
     pub(crate) is_source: bool,
     /// Its backlog has only requeued dead letters, which `when` and `each` may have shaped already.
     pub(crate) is_consumer: bool,
+    pub(crate) consumed_topics: Vec<String>,
     pub(crate) order_by: OrderBy,
     pub(crate) batch_wait: Duration,
     pub(crate) messages_per_second_max: u32,
@@ -155,6 +156,7 @@ impl Definition {
             has_one_order,
             is_source: has_one_order || !entry.consume.is_empty(),
             is_consumer: !entry.consume.is_empty(),
+            consumed_topics: entry.consume.clone(),
             order_by: entry.order_by,
             batch_wait: entry.batch_wait.get(),
             messages_per_second_max: entry.messages_per_second_max,

@@ -5,9 +5,9 @@ mod cursor;
 mod login;
 mod observer;
 mod offsets;
+mod position;
 mod producer;
 mod record;
-mod saved_offsets;
 mod settings;
 mod source;
 

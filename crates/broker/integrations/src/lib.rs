@@ -40,4 +40,4 @@ pub use failure::{Failure, Kind, Outcome};
 pub use manager::{Integrations, TryResult};
 pub use message::Message;
 pub use secrets::without_secrets;
-pub use target::{CommittedOffsets, Context, Target};
+pub use target::{Context, Target};

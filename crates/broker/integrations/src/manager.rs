@@ -7,7 +7,7 @@ use std::time::Duration;
 use broker::operator::Operator;
 use cluster::proto::Publication;
 use futures_util::future::BoxFuture;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
@@ -20,7 +20,7 @@ use crate::failure::{Failure, Kind, Outcome};
 use crate::health::{Health, Source};
 use crate::message::Message;
 use crate::metrics::Counters;
-use crate::target::{CommittedOffsets, Context, Target};
+use crate::target::{Context, Target};
 
 const TRY_TIMEOUT: Duration = Duration::from_secs(15);
 const TRY_RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -173,19 +173,14 @@ impl Integrations {
         })
     }
 
-    /// The offsets of each integration that consumes from Kafka, by its name.
-    pub async fn committed_offsets(&self) -> Vec<(String, CommittedOffsets)> {
-        let definition = |entry: &Entry| Arc::clone(&entry.definition.borrow());
-        let definitions: Vec<_> = self.entries.lock().values().map(definition).collect();
-        let mut asking = Vec::new();
-        for definition in definitions.into_iter().filter(|one| one.is_consumer) {
-            let context = self.context_outside_run(&definition.name);
-            asking.push(async move {
-                let offsets = (definition.open)().committed_offsets(&context).await;
-                (definition.name.clone(), offsets)
-            });
+    /// Each topic that is consumed from Kafka, after the name of its integration.
+    pub fn consumed_topics(&self) -> Vec<(String, String)> {
+        let mut pairs = Vec::new();
+        for (name, entry) in self.entries.lock().iter() {
+            let topics = entry.definition.borrow().consumed_topics.clone();
+            pairs.extend(topics.into_iter().map(|topic| (name.clone(), topic)));
         }
-        join_all(asking).await
+        pairs
     }
 
     fn context_outside_run(&self, name: &str) -> Context {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::operator::{Feed, NewMessage, Operator, Outcome as Published, Runner};
-use cluster::proto::{ConsumerOffset, Fence, Stream};
+use cluster::proto::{Fence, Stream};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -15,9 +15,6 @@ use crate::pace::Backoff;
 
 /// Most messages in a batch, unless the configuration says otherwise.
 pub(crate) const BATCH_MESSAGES: usize = 1000;
-
-/// The offsets of a consumer, or the reason why they are not known.
-pub type CommittedOffsets = Result<Vec<ConsumerOffset>, String>;
 
 /// A destination of messages. The lanes of all partitions call it at the same time.
 pub trait Target: Send + Sync {
@@ -61,11 +58,6 @@ pub trait Target: Send + Sync {
     /// Finds mistakes in the configuration without a message.
     fn check(&self) -> BoxFuture<'_, Result<(), Failure>> {
         std::future::ready(Ok(())).boxed()
-    }
-
-    /// Asks the log that it consumes how far the records are finished.
-    fn committed_offsets<'a>(&'a self, _context: &'a Context) -> BoxFuture<'a, CommittedOffsets> {
-        std::future::ready(Ok(Vec::new())).boxed()
     }
 
     /// Runs beside the lanes, until `context.closing` at the latest. The default repeats `check`

@@ -1,7 +1,8 @@
 //! The definitions of streams and groups in the meta group.
 
 use cluster_proto::{
-    ChangeStream, DeclareStream, DeleteStream, Found, MetaCommand, OpenGroup, Stream, change_stream::Change,
+    ChangeIntegration, ChangeStream, ConsumerOffset, DeclareStream, DeleteStream, Found, MetaCommand,
+    NotePositions, OpenGroup, Stream, change_integration::Field, change_stream::Change,
     meta_command::Command,
 };
 use cluster_state::meta::{STREAMS_MAX, declaration_problems};
@@ -196,4 +197,80 @@ fn a_declaration_is_accepted_up_to_its_bounds() {
         };
         assert_eq!(declaration_problems("sites", &declare).len(), mistakes, "{count}");
     }
+}
+
+fn change_consumer(state: &mut MetaState, field: Field) -> Option<Stream> {
+    let field = Some(field);
+    change(
+        state,
+        "$integration/in",
+        Change::Integration(ChangeIntegration { field }),
+    )
+}
+
+/// Notes partitions with their offsets, and returns all of them unless that is refused.
+fn note(state: &mut MetaState, runner_epoch: Option<u64>, pairs: &[(u32, u64)]) -> Option<Vec<(u32, u64)>> {
+    let offset = |&(partition, offset): &(u32, u64)| ConsumerOffset {
+        partition,
+        offset,
+        ..ConsumerOffset::default()
+    };
+    let offsets = pairs.iter().map(offset).collect();
+    let stream = change_consumer(
+        state,
+        Field::Positions(NotePositions {
+            offsets,
+            runner_epoch,
+        }),
+    )?;
+    Some(Vec::from_iter(
+        stream.positions.iter().map(|one| (one.partition, one.offset)),
+    ))
+}
+
+/// A state with a consumer, and the epoch of its runner.
+fn with_consumer() -> (MetaState, Option<u64>) {
+    let mut state = founded();
+    change(
+        &mut state,
+        "$integration/in",
+        Change::Declare(DeclareStream::default()),
+    )
+    .unwrap();
+    let epoch = change_consumer(&mut state, Field::Runner(1))
+        .unwrap()
+        .runner_epoch;
+    (state, Some(epoch))
+}
+
+#[test]
+fn only_the_present_runner_replaces_a_position() {
+    let (mut state, old) = with_consumer();
+    note(&mut state, old, &[(0, 5), (1, 7)]).unwrap();
+    let new = Some(
+        change_consumer(&mut state, Field::Runner(2))
+            .unwrap()
+            .runner_epoch,
+    );
+    let version = state.streams().version();
+    assert_eq!(note(&mut state, old, &[(0, 1)]), None);
+    assert_eq!(note(&mut state, new, &[(0, 3)]).unwrap(), [(1, 7), (0, 3)]);
+    for _ in 0..2 {
+        let restored = note(&mut state, None, &[(0, 9), (1, 2), (2, 4)]);
+        assert_eq!(restored.unwrap(), [(2, 4), (1, 7), (0, 3)]);
+    }
+    assert_eq!(state.streams().version(), version);
+}
+
+#[test]
+fn the_positions_that_have_rested_longest_make_room() {
+    let (mut state, epoch) = with_consumer();
+    note(
+        &mut state,
+        epoch,
+        &Vec::from_iter((0..10_000).map(|partition| (partition, 1))),
+    )
+    .unwrap();
+    let kept = note(&mut state, epoch, &[(0, 2), (10_000, 1)]).unwrap();
+    assert_eq!((kept.len(), kept[0], kept[9998]), (10_000, (2, 1), (0, 2)));
 }

@@ -11,7 +11,7 @@ use axum::http::request::Parts;
 use broker::Broker;
 use broker::config::Config;
 use broker::operator::Operator;
-use cluster::proto::{ConsumerOffset, Publication, Stream};
+use cluster::proto::{Publication, Stream};
 use cluster::{Cluster, LeaveState, NodeId};
 use futures_util::future::BoxFuture;
 
@@ -64,7 +64,6 @@ pub struct Node {
 type Call<T> = Box<dyn Fn() -> T + Send + Sync>;
 type Change = Box<dyn Fn(&str) -> Result<(), String> + Send + Sync>;
 type Comparison = Box<dyn Fn(&Stream) -> Vec<ConfigDifference> + Send + Sync>;
-type CommittedOffsets = Vec<(String, Result<Vec<ConsumerOffset>, String>)>;
 type Trial = Box<dyn Fn(String, Publication) -> BoxFuture<'static, Option<TrialResult>> + Send + Sync>;
 
 /// Access to the log and the configuration of the process.
@@ -81,8 +80,8 @@ pub struct Process {
     pub config_differences: Comparison,
     /// Sends a message to the target of the integration with this name, if the node has it.
     pub try_integration: Trial,
-    /// Asks Kafka for the offsets of each integration that consumes there.
-    pub committed_offsets: Call<BoxFuture<'static, CommittedOffsets>>,
+    /// Returns each topic that is consumed from Kafka, after the name of its integration.
+    pub consumed_topics: Call<Vec<(String, String)>>,
 }
 
 /// Marks a request that was admitted while the node was starting, so before its users were known.

@@ -47,7 +47,7 @@ pub struct TakenBackup {
     pub alert_after_s: Option<u64>,
 }
 
-/// The committed offset of an integration that consumes from Kafka.
+/// The position of an integration that consumes from Kafka.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SavedOffset {
@@ -69,6 +69,6 @@ pub struct SavedOffset {
 pub struct SavedOffsets {
     /// Offsets, sorted by integration.
     pub items: Vec<SavedOffset>,
-    /// One note for each integration whose offsets Kafka has not told.
+    /// One note for each topic in which a consumer has recorded no position yet.
     pub notes: Vec<String>,
 }

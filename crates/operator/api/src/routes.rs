@@ -379,8 +379,15 @@ calls::routes! {
     /// backlog.
     try_integration: post "/api/v1/integrations/try", Operators, body(TrialMessage) => 200 TrialResult, 404;
 
-    /// The offsets that this node's integrations have committed in Kafka, for a backup.
+    /// The positions of the integrations that consume from Kafka, for a backup.
+    ///
+    /// They are from the cluster's own record, so Kafka is not asked.
     save_offsets: get "/api/v1/integrations/offsets", Operators => 200 SavedOffsets;
+
+    /// Gives integrations saved offsets for those partitions in which they have no position yet.
+    ///
+    /// They serve if the group's offsets in Kafka are missing or impossible.
+    add_offsets: put "/api/v1/integrations/offsets", Operators, body(Items<SavedOffset>) => 204, 404, 409;
 
     /// Moves integrations to saved offsets in Kafka.
     ///

@@ -251,10 +251,7 @@ fn process(log: &Arc<LogControl>, reloader: &Arc<Reloader>, integrations: &Arc<I
             Box::pin(async move { reloader.reload("API request").await })
         }),
         config_differences: Box::new(move |stream| blocks.declarer().differences(stream)),
-        committed_offsets: Box::new(move || {
-            let consumers = Arc::clone(&consumers);
-            Box::pin(async move { consumers.committed_offsets().await })
-        }),
+        consumed_topics: Box::new(move || consumers.consumed_topics()),
         try_integration: Box::new(move |name, message| {
             let integrations = Arc::clone(&integrations);
             Box::pin(async move {

@@ -91,6 +91,16 @@ impl ApacheKafka {
         wait_for(commit, LIMIT).await
     }
 
+    /// Deletes a group's offsets once it has no members, as Kafka does after a week.
+    pub(super) async fn forget(&self, group: &str) -> Result<()> {
+        let admin = self.admin()?;
+        let is_deleted = async || {
+            let results = admin.delete_groups(&[group], &AdminOptions::new()).await;
+            results.is_ok_and(|results| results.iter().all(Result::is_ok))
+        };
+        wait_for(is_deleted, LIMIT).await
+    }
+
     /// Deletes the records of the first partition before an offset, as retention does.
     pub(super) async fn delete_before(&self, offset: i64) -> Result<()> {
         let admin = self.admin()?;

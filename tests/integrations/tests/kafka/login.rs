@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::apache::ApacheKafka;
-use super::consume::CONSUME;
+use super::consume::{CONSUME, produce, record};
 use crate::common::*;
 
 /// An unsigned token, which the test's Kafka accepts until it ends.
@@ -28,15 +28,14 @@ fn token(ends_in_s: i64) -> String {
         .join(".")
 }
 
-/// Starts a provider, and returns its keys. Its first `expired` tokens have ended.
-async fn provider(issued: Arc<AtomicUsize>, expired: usize) -> Result<String> {
+/// Starts a provider, and returns its keys. Kafka refuses its first `refused` tokens.
+async fn provider(issued: Arc<AtomicUsize>, refused: usize) -> Result<String> {
     let handler = async move || {
-        let ends_in_s = if issued.fetch_add(1, Relaxed) < expired {
-            -600
-        } else {
-            600
-        };
-        let answer = json!({"access_token": token(ends_in_s), "expires_in": 600});
+        let mut token = token(600);
+        if issued.fetch_add(1, Relaxed) < refused {
+            token += "c2lnbmF0dXJl";
+        }
+        let answer = json!({"access_token": token, "expires_in": 600});
         ([("content-type", "application/json")], answer.to_string())
     };
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -66,10 +65,10 @@ async fn both_directions_log_in_with_oauth_and_replace_a_refused_token() -> Resu
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
-async fn both_directions_log_in_with_extensions() -> Result<()> {
+async fn both_directions_log_in_with_extensions_and_replace_a_refused_token() -> Result<()> {
     let kafka = ApacheKafka::new(1).await?;
     let keys =
-        kafka.secure_keys() + &provider(Arc::default(), 0).await? + "sasl_extensions = { pool = 'p-1' }\n";
+        kafka.secure_keys() + &provider(Arc::default(), 2).await? + "sasl_extensions = { pool = 'p-1' }\n";
     let node = node(&format!(
         "[integrations.out]\n{keys}{CONSUME}[integrations.up]\n{keys}from = ['data/#']\ntopic = 't'\nkey = 'door'"
     ))?;
@@ -94,6 +93,32 @@ async fn a_renewed_token_file_is_used_without_a_reload() -> Result<()> {
     ensure!(node.log().contains("librdkafka warns"));
     std::fs::write(&file, token(600) + "\r\n")?;
     wait_state(node.admin_addr(), "running").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
+async fn a_silent_provider_holds_up_no_command() -> Result<()> {
+    let kafka = ApacheKafka::new(1).await?;
+    let asked = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&asked);
+    let handler = async move || {
+        if count.fetch_add(1, Relaxed) > 0 {
+            std::future::pending::<()>().await;
+        }
+        json!({"access_token": token(600), "expires_in": 15}).to_string()
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(handler)).into_future());
+    let node = node_with(&format!(
+        "{}{CONSUME}oauth_url = 'http://{address}/'\nusername = 'u'\npassword = 'p'\ntimeout = '300s'",
+        kafka.secure_keys()
+    ))?;
+    let mut door = commanded_device(&node, "door").await?;
+    wait_for(async || asked.load(Relaxed) > 1, LIMIT).await?;
+    produce(&kafka.producer()?, record(0, "door", "open")).await?;
+    assert_eq!(next_message(&mut door).await?.1, "open");
+    Ok(())
 }
 
 /// Starts a server that takes a client's first message of SASL, and hangs up.

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cluster::proto::{ConsumerOffset, Stream};
 use config::Integration;
 use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
 use rdkafka::{ClientConfig, Message as _, TopicPartitionList};
 use tokio::sync::oneshot;
@@ -82,15 +83,6 @@ impl Subscription {
         })
     }
 
-    /// A client that reads and commits a group's offsets without joining it.
-    pub(super) fn outsider(&self, name: &str, group: &str) -> KafkaResult<BaseConsumer<Observer>> {
-        let observer = Observer::new(name, self.oauth.clone());
-        self.config
-            .clone()
-            .set("group.id", group)
-            .create_with_context(observer)
-    }
-
     /// The settings for a node with this memory budget. Those of `options` stay.
     fn config_within(&self, budget: u64) -> ClientConfig {
         let mut config = self.config.clone();
@@ -115,7 +107,7 @@ pub(super) struct Consumer {
     pub(super) observer: Observer,
     subscription: Arc<Subscription>,
     paused: Mutex<BTreeSet<Partition>>,
-    offsets: Offsets,
+    pub(super) offsets: Offsets,
     /// The reason for starting again at other offsets, once those are committed.
     restart: OnceLock<String>,
 }
@@ -167,13 +159,15 @@ impl Consumer {
             .filter(|_| self.observer.is_token_refused())
     }
 
-    /// Fetches up to `count_max` records of the partitions that are not `paused`. Blocks.
+    /// Fetches up to `count_max` records of the partitions that are not `paused`. Also returns the
+    /// stream's restored offsets that it has committed. Blocks.
     pub(super) fn poll(
         &self,
+        stream: &Stream,
         paused: BTreeSet<Partition>,
         count_max: usize,
         now_ms: u64,
-    ) -> KafkaResult<Polled> {
+    ) -> KafkaResult<(Polled, Vec<ConsumerOffset>)> {
         self.set_paused(paused)?;
         let mut cursors = self.offsets.cursors();
         let mut polled = self.fetch(&mut cursors, count_max, now_ms)?;
@@ -181,19 +175,40 @@ impl Consumer {
         if !new_topics.is_empty() && self.is_assigned_any(&new_topics)? {
             // No survey may store an offset of the old topics.
             cursors.clear();
-            if let Some(text) = self.offsets.follow_new_topics(self.inner(), &new_topics)? {
+            if let Some(text) = self
+                .offsets
+                .follow_new_topics(self.inner(), stream, &new_topics)?
+            {
                 self.restart.get_or_init(|| text);
             }
             polled.starts_again = true;
         }
-        if self.observer.take_rebalance() {
-            *cursors = self.offsets.load(self.inner())?;
+        let restored = self.assigned_among(&stream.restored_offsets)?;
+        if !restored.is_empty() {
+            // The other partitions would repeat their last records. It fails if there are none.
+            let _ = self.inner().commit_consumer_state(CommitMode::Sync);
+        }
+        if self.observer.take_rebalance() || !restored.is_empty() {
+            *cursors = self.offsets.load(self.inner(), stream)?;
             polled.starts_again = true;
         }
         if polled.starts_again {
             polled.records.clear();
         }
-        Ok(polled)
+        Ok((polled, restored))
+    }
+
+    fn assigned_among(&self, offsets: &[ConsumerOffset]) -> KafkaResult<Vec<ConsumerOffset>> {
+        let mut offsets = offsets.to_vec();
+        if !offsets.is_empty() {
+            let assigned = self.inner().assignment()?;
+            offsets.retain(|one| {
+                assigned
+                    .find_partition(&one.topic, one.partition as i32)
+                    .is_some()
+            });
+        }
+        Ok(offsets)
     }
 
     fn fetch(&self, cursors: &mut Cursors, count_max: usize, now_ms: u64) -> KafkaResult<Polled> {

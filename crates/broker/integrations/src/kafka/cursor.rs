@@ -1,47 +1,24 @@
 //! A consumer's place in one partition, by which it notices that Kafka has lost records.
 //!
 //! Kafka may lose the *end* of a partition, and then gives the same offsets to new records. So each
-//! commit carries the time of its last record. A new consumer reads that record once more, and
+//! commit names its last record, with the time. A new consumer reads that record once more, and
 //! compares. Retention deletes the *start* of a partition. A gap in the offsets is such a loss only
 //! if it lies before the partition's start, since compaction and transactions leave gaps too.
 
 use std::ops::Range;
 
-/// The first word of the metadata of this program's commits.
-pub(super) const METADATA_MARK: &str = "flotilla";
+use super::position::{Fingerprint, Position};
 
-/// The times of a consumed record, in milliseconds since the Unix epoch.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(super) struct Times {
-    own_ms: u64,
-    /// Later records are newer than this. It is the earlier of its own time and that of its reading,
-    /// since a producer's clock may be ahead.
-    pub(super) passed_ms: u64,
-}
-
-impl Times {
-    /// `None`: the record has no time.
-    pub(super) fn of(own_ms: Option<u64>, read_ms: u64) -> Option<Self> {
-        own_ms.map(|own_ms| Self {
-            own_ms,
-            passed_ms: own_ms.min(read_ms),
-        })
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let (own_ms, passed_ms) = text.split_once(' ')?;
-        Self::of(own_ms.parse().ok(), passed_ms.parse().ok()?)
-    }
-}
-
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(super) struct Cursor {
-    /// The offset of the next record to fetch, and the times of the record before it.
+    /// The offset of the next record to publish, and the last record that was fetched before it.
     next: u64,
-    pub(super) times: Option<Times>,
-    /// The offset of the first unfinished record.
-    finished: u64,
-    comparison: Comparison,
+    pub(super) last: Option<Fingerprint>,
+    pub(super) finished: Position,
+    /// The first record that arrives has to be this one.
+    compared: Option<Fingerprint>,
+    /// The position that serves if the first record shows that `next` is beyond the partition's end.
+    pub(super) fallback: Option<Position>,
     /// The widest gap since the last survey began, and the gap that this survey judges.
     gap: Range<u64>,
     surveyed_gap: Range<u64>,
@@ -51,22 +28,16 @@ pub(super) struct Cursor {
     counted_until: u64,
 }
 
-/// The comparison of the last finished record with its commit.
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Comparison {
-    Due,
-    Asked,
-    Done,
-}
-
 /// The use of a fetched record.
 #[derive(PartialEq, Debug)]
 pub(super) enum Step {
     Publish,
     /// It was read only for the comparison.
     Ignore,
-    /// It will come again, after the record before it.
-    GoBack,
+    /// The record to compare is gone: Kafka has deleted it, or lost it and put a marker in its place.
+    Missed(Fingerprint),
+    /// The group's offset is impossible.
+    FallBack(Position),
     /// Kafka has lost records that were consumed. The new ones begin at this offset or later.
     FindNewer {
         not_before: u64,
@@ -74,51 +45,35 @@ pub(super) enum Step {
 }
 
 impl Cursor {
-    /// A cursor before the record at this offset.
-    pub(super) fn at(next: u64, times: Option<Times>) -> Self {
+    /// A cursor for a consumer that begins at `position.first_fetched()`.
+    pub(super) fn at(position: Position) -> Self {
         Self {
-            next,
-            times,
-            finished: next,
-            comparison: Comparison::Done,
-            gap: 0..0,
-            surveyed_gap: 0..0,
-            surveyed_next: None,
-            counted_until: 0,
+            next: position.offset,
+            last: position.last,
+            finished: position,
+            compared: position.last,
+            ..Self::default()
         }
     }
 
-    /// The cursor for a group's offset. `None`: it begins with the oldest record, wherever that is.
-    pub(super) fn committed(offset: u64, metadata: &str) -> Option<Self> {
-        if offset == 0 {
-            return None;
-        }
-        // A mirror may copy the metadata to another offset, where it means nothing.
-        let time = metadata.strip_prefix(&format!("{METADATA_MARK} {offset} "));
-        let mut cursor = Self::at(offset, time.and_then(Times::parse));
-        if cursor.times.is_some() {
-            cursor.comparison = Comparison::Due;
-        }
-        Some(cursor)
-    }
-
-    pub(super) fn step(&mut self, offset: u64, times: Option<Times>) -> Step {
-        let is_same = times.map(|times| times.own_ms) == self.times.map(|times| times.own_ms);
-        match std::mem::replace(&mut self.comparison, Comparison::Done) {
-            Comparison::Due if offset == self.next => {
-                self.comparison = Comparison::Asked;
-                Step::GoBack
+    pub(super) fn step(&mut self, offset: u64, record: Option<Fingerprint>) -> Step {
+        let fallback = self.fallback.take();
+        if let Some(last) = self.compared.take() {
+            if offset >= self.next {
+                return Step::Missed(last);
             }
-            Comparison::Asked if offset + 1 == self.next && is_same => Step::Ignore,
-            Comparison::Asked if offset + 1 == self.next => Step::FindNewer { not_before: 0 },
-            _ if offset < self.next => Step::FindNewer { not_before: offset },
-            _ => {
-                self.pass_gap(offset);
-                self.next = offset + 1;
-                self.times = times;
-                Step::Publish
+            if offset == last.offset && record.is_some_and(|record| record.own_ms == last.own_ms) {
+                return Step::Ignore;
             }
+            return Step::FindNewer { not_before: 0 };
         }
+        if offset < self.next {
+            return fallback.map_or(Step::FindNewer { not_before: offset }, Step::FallBack);
+        }
+        self.pass_gap(offset);
+        self.next = offset + 1;
+        self.last = record;
+        Step::Publish
     }
 
     fn pass_gap(&mut self, until: u64) {
@@ -128,20 +83,13 @@ impl Cursor {
         self.next = until;
     }
 
-    /// Records that all before this offset is finished.
-    pub(super) fn finish(&mut self, offset: u64) {
-        self.finished = offset;
-    }
-
-    /// Follows librdkafka past the markers of transactions. Returns true if this offset is to be
-    /// committed.
+    /// Follows librdkafka past the markers of transactions. Returns true if `finished` has moved.
     pub(super) fn follow(&mut self, position: u64) -> bool {
-        if position <= self.next || self.finished != self.next {
+        if position <= self.next || self.finished.offset != self.next || self.compared.is_some() {
             return false;
         }
-        self.comparison = Comparison::Done;
         self.pass_gap(position);
-        self.finished = position;
+        self.finished.offset = position;
         true
     }
 
@@ -171,15 +119,7 @@ impl Cursor {
 
     /// The unfinished records of a partition with these offsets.
     pub(super) fn lag(&self, stored: &Range<u64>) -> u64 {
-        stored.end.saturating_sub(self.finished.max(stored.start))
-    }
-}
-
-/// The metadata for the commit of an offset, after a record with these times.
-pub(super) fn metadata_of(offset: u64, times: Option<Times>) -> String {
-    match times {
-        Some(Times { own_ms, passed_ms }) => format!("{METADATA_MARK} {offset} {own_ms} {passed_ms}"),
-        None => format!("{METADATA_MARK} {offset}"),
+        stored.end.saturating_sub(self.finished.offset.max(stored.start))
     }
 }
 
@@ -187,12 +127,19 @@ pub(super) fn metadata_of(offset: u64, times: Option<Times>) -> String {
 mod tests {
     use super::*;
 
-    fn at(time_ms: u64) -> Option<Times> {
-        Times::of(Some(time_ms), 1000)
+    /// The last record has offset 8, and a marker follows it.
+    fn position() -> Position {
+        Position::parse(10, "flotilla 10 500 1000 8 1 2")
+    }
+
+    fn at(own_ms: u64) -> Option<Fingerprint> {
+        position().last.map(|last| Fingerprint { own_ms, ..last })
     }
 
     fn committed() -> Cursor {
-        Cursor::committed(10, &metadata_of(10, at(500))).unwrap()
+        let mut cursor = Cursor::at(position());
+        assert_eq!(cursor.step(8, at(500)), Step::Ignore);
+        cursor
     }
 
     fn survey(cursor: &mut Cursor, start: u64) -> u64 {
@@ -201,38 +148,32 @@ mod tests {
     }
 
     #[test]
-    fn a_new_consumer_compares_the_last_finished_record() {
-        for (time_ms, step) in [(500, Step::Ignore), (900, Step::FindNewer { not_before: 0 })] {
-            let mut cursor = committed();
-            assert_eq!(cursor.step(10, at(900)), Step::GoBack);
-            assert_eq!(cursor.step(9, at(time_ms)), step);
+    fn another_record_in_place_of_the_last_one_or_its_marker_is_a_loss() {
+        for (offset, own_ms) in [(8, 900), (9, 500), (0, 500)] {
+            let step = Cursor::at(position()).step(offset, at(own_ms));
+            assert_eq!(step, Step::FindNewer { not_before: 0 });
         }
-        let mut compacted = committed();
-        assert_eq!(compacted.step(10, at(900)), Step::GoBack);
-        assert_eq!(compacted.step(10, at(900)), Step::Publish);
+        assert_eq!(committed().step(9, at(900)), Step::FindNewer { not_before: 9 });
     }
 
     #[test]
-    fn a_record_from_the_future_hides_no_later_one() {
-        let mut cursor = Cursor::committed(10, &metadata_of(10, at(9000))).unwrap();
-        assert_eq!(cursor.times.unwrap().passed_ms, 1000);
-        assert_eq!(cursor.step(10, None), Step::GoBack);
-        assert_eq!(cursor.step(9, Times::of(Some(9000), 2000)), Step::Ignore);
+    fn a_last_record_that_is_gone_is_missed_also_behind_markers() {
+        let mut cursor = Cursor::at(position());
+        assert!(!cursor.follow(11));
+        assert_eq!(cursor.step(11, at(900)), Step::Missed(at(500).unwrap()));
+        assert_eq!(cursor.step(11, at(900)), Step::Publish);
     }
 
     #[test]
-    fn offsets_of_others_are_taken_as_they_are() {
-        for metadata in ["", &metadata_of(12, at(500))] {
-            assert_eq!(
-                Cursor::committed(10, metadata).unwrap().step(10, None),
-                Step::Publish
-            );
-        }
-    }
-
-    #[test]
-    fn an_earlier_offset_is_not_published() {
-        assert_eq!(committed().step(0, at(1)), Step::FindNewer { not_before: 0 });
+    fn the_fallback_serves_only_for_an_offset_beyond_the_end() {
+        let reset = || Cursor {
+            fallback: Some(position()),
+            ..Cursor::at(Position::at(50))
+        };
+        assert_eq!(reset().step(0, None), Step::FallBack(position()));
+        let mut valid = reset();
+        assert_eq!(valid.step(50, None), Step::Publish);
+        assert_eq!(valid.step(40, None), Step::FindNewer { not_before: 40 });
     }
 
     #[test]

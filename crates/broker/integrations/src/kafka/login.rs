@@ -3,8 +3,9 @@
 //! rdkafka cannot pass SASL extensions with a token. With those, librdkafka asks the provider itself.
 
 use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use config::Integration;
 use flotilla_client::net::TlsOptions;
@@ -19,6 +20,19 @@ use crate::secrets;
 
 /// The lifetime that librdkafka is told for a token from a file. It asks again before the end.
 const FILE_TOKEN_LIFETIME: Duration = Duration::from_secs(5);
+/// Longest time for which a renewal holds up the records. Its answer is then looked for again and again.
+const RENEWAL_WAIT: Duration = Duration::from_millis(100);
+const RENEWAL_POLL: Duration = Duration::from_secs(2);
+
+/// A token, and the time of its end.
+type Token = (String, Instant);
+
+/// One client's last token from a provider, and its open request for the next.
+#[derive(Default)]
+pub(super) struct Renewal {
+    token: Option<Token>,
+    request: Option<Receiver<Result<Token, Failure>>>,
+}
 
 /// The source of tokens.
 pub(super) enum OAuth {
@@ -28,10 +42,12 @@ pub(super) enum OAuth {
         timeout: Duration,
     },
     File(PathBuf),
+    /// librdkafka asks the provider, on a thread of its own.
+    Librdkafka,
 }
 
 impl OAuth {
-    /// `None`: the entry has no tokens, or librdkafka gets them.
+    /// `None`: the entry has no tokens.
     pub(super) fn of(entry: &Integration) -> Result<Option<Arc<Self>>, Mistake> {
         let provider = Provider::of(entry)?;
         if let Some(file) = &entry.token_file {
@@ -44,9 +60,12 @@ impl OAuth {
             secrets::line("token_file", file)?;
             return Ok(Some(Arc::new(Self::File(file.clone()))));
         }
-        let Some(provider) = provider.filter(|_| entry.sasl_extensions.is_empty()) else {
+        let Some(provider) = provider else {
             return Ok(None);
         };
+        if !entry.sasl_extensions.is_empty() {
+            return Ok(Some(Arc::new(Self::Librdkafka)));
+        }
         let has_tls = provider.url.starts_with("https://");
         // The provider is often a public one, while Kafka has a private authority.
         let tls = TlsOptions {
@@ -61,9 +80,14 @@ impl OAuth {
         })))
     }
 
-    /// Returns a token with its lifetime. A request runs on the runtime. Blocks.
-    pub(super) fn token(self: Arc<Self>, runtime: &Handle) -> Result<(String, Duration), Failure> {
-        let limit = match &*self {
+    /// Returns a token with the lifetime to tell librdkafka. It is called on the thread that polls, so
+    /// only the first call waits long for a provider.
+    pub(super) fn token(
+        self: &Arc<Self>,
+        runtime: &Handle,
+        renewal: &mut Renewal,
+    ) -> Result<(String, Duration), Failure> {
+        let wait = match &**self {
             Self::File(file) => {
                 let token = secrets::line("token_file", file);
                 let token =
@@ -71,23 +95,43 @@ impl OAuth {
                 return Ok((token, FILE_TOKEN_LIFETIME));
             }
             // Two requests, each with a limit for the head and for the body of its answer.
-            Self::Provider { timeout, .. } => *timeout * 4,
+            Self::Provider { timeout, .. } if renewal.token.is_none() => *timeout * 4,
+            _ => RENEWAL_WAIT,
         };
+        let request = renewal.request.take().unwrap_or_else(|| self.request(runtime));
+        let mut lifetime_max = Duration::MAX;
+        match request.recv_timeout(wait) {
+            Ok(answer) => renewal.token = Some(answer.map_err(|cause| lack_of_token(&cause))?),
+            Err(RecvTimeoutError::Timeout) => {
+                renewal.request = Some(request);
+                lifetime_max = RENEWAL_POLL;
+            }
+            Err(RecvTimeoutError::Disconnected) => {}
+        }
+        let now = Instant::now();
+        match &renewal.token {
+            Some((token, end)) if *end > now => Ok((token.clone(), lifetime_max.min(*end - now))),
+            _ => Err(lack_of_token(&Failure::new(Kind::Unavailable, "no response"))),
+        }
+    }
+
+    /// Asks the provider on the runtime.
+    fn request(self: &Arc<Self>, runtime: &Handle) -> Receiver<Result<Token, Failure>> {
         let (sender, answer) = mpsc::sync_channel(1);
+        let source = Arc::clone(self);
         runtime.spawn(async move {
             if let Self::Provider {
                 provider,
                 tls,
                 timeout,
-            } = &*self
+            } = &*source
             {
-                // An error means that the caller has given up.
-                let _ = sender.send(provider.bare_token(&HttpClient::new(tls, *timeout)).await);
+                let token = provider.bare_token(&HttpClient::new(tls, *timeout)).await;
+                // An error means that the client has ended.
+                let _ = sender.send(token.map(|(text, lifetime)| (text, Instant::now() + lifetime)));
             }
         });
-        let answer = answer.recv_timeout(limit);
-        let answer = answer.unwrap_or_else(|_| Err(Failure::new(Kind::Unavailable, "no response")));
-        answer.map_err(|cause| lack_of_token(&cause))
+        answer
     }
 }
 

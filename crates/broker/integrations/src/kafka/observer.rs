@@ -1,7 +1,7 @@
 //! The callbacks of a producer or consumer: its errors, its tokens, its rebalances, and its topics
 //! that were created again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,11 +17,14 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
-use super::login::OAuth;
+use super::login::{OAuth, Renewal};
 use crate::failure::{Failure, Kind};
+use crate::message::short_hash;
 
 /// The id of a topic before librdkafka knows it, and at servers that have no ids.
 const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
+/// The words with which librdkafka reports that it has got no token, as opposed to a refused one.
+const NO_TOKEN: &str = "Failed to acquire SASL OAUTHBEARER token";
 
 #[derive(Clone, Default)]
 pub(super) struct Observer(Arc<Observed>);
@@ -31,6 +34,7 @@ struct Observed {
     /// The integration's name. `None`: the client only checks settings.
     name: Option<String>,
     oauth: Option<(Arc<OAuth>, Handle)>,
+    renewal: Mutex<Renewal>,
     /// The last error of a connection, which the reports of messages lack.
     last_error: Mutex<Option<Arc<Failure>>>,
     new_error: Notify,
@@ -39,6 +43,8 @@ struct Observed {
     is_token_refused: AtomicBool,
     has_rebalanced: AtomicBool,
     recreated_topics: Mutex<BTreeSet<String>>,
+    /// A hash of the first id of each topic.
+    topic_ids: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Observer {
@@ -82,6 +88,11 @@ impl Observer {
         self.0.recreated_topics.lock().contains(topic)
     }
 
+    /// A hash of a topic's id, or 0 if it has none.
+    pub(super) fn topic_id(&self, topic: &str) -> u64 {
+        self.0.topic_ids.lock().get(topic).copied().unwrap_or(0)
+    }
+
     fn note(&self, failure: Failure) {
         *self.0.last_error.lock() = Some(Arc::new(failure));
         self.0.new_error.notify_one();
@@ -98,8 +109,11 @@ impl ClientContext for Observer {
             }
             _ => debug!(facility, ?message, "librdkafka"),
         }
-        if let Some(topic) = topic_with_new_id(message) {
-            self.0.recreated_topics.lock().insert(topic.to_owned());
+        if let Some((topic, id)) = topic_with_id(message) {
+            let id = short_hash(id.as_bytes());
+            if *self.0.topic_ids.lock().entry(topic.to_owned()).or_insert(id) != id {
+                self.0.recreated_topics.lock().insert(topic.to_owned());
+            }
         }
     }
 
@@ -108,6 +122,7 @@ impl ClientContext for Observer {
             // Both follow the error that has the cause.
             Some(Code::AllBrokersDown) => return,
             Some(Code::Authentication) if self.0.lacks_token.load(Relaxed) => return,
+            Some(Code::Authentication) if reason.contains(NO_TOKEN) => Kind::Blocked,
             Some(Code::Authentication | Code::SaslAuthenticationFailed) => {
                 self.0.is_token_refused.store(self.0.oauth.is_some(), Relaxed);
                 Kind::Blocked
@@ -121,7 +136,7 @@ impl ClientContext for Observer {
     /// librdkafka calls it before a token ends, and ten seconds after a failure.
     fn generate_oauth_token(&self, _: Option<&str>) -> Result<OAuthToken, Box<dyn Error>> {
         let (oauth, runtime) = self.0.oauth.as_ref().ok_or("`oauth_url` is not set")?;
-        let answer = Arc::clone(oauth).token(runtime);
+        let answer = oauth.token(runtime, &mut self.0.renewal.lock());
         self.0.lacks_token.store(answer.is_err(), Relaxed);
         match answer {
             Ok((token, lifetime)) => Ok(OAuthToken {
@@ -147,10 +162,11 @@ impl ConsumerContext for Observer {
 
 /// Reads the line of the debug context `metadata` that reports a new id. rdkafka offers no other
 /// way to a topic's id. The line precedes the first record of the new topic.
-fn topic_with_new_id(line: &str) -> Option<&str> {
+fn topic_with_id(line: &str) -> Option<(&str, &str)> {
     let (_, change) = line.split_once("Topic ")?;
     let (topic, ids) = change.split_once(" changed id from ")?;
-    (!ids.contains(NO_TOPIC_ID)).then_some(topic)
+    let (_, id) = ids.split_once(" to ")?;
+    (id != NO_TOPIC_ID).then_some((topic, id))
 }
 
 #[cfg(test)]
@@ -159,11 +175,26 @@ mod tests {
 
     #[test]
     fn only_a_change_between_two_ids_means_a_new_topic() {
-        let line = |from, to| format!("[thrd:main]: Topic a.b changed id from {from} to {to}");
+        let observer = Observer::default();
+        let is_new_after = |from, to| {
+            let line = format!("[thrd:main]: Topic a.b changed id from {from} to {to}");
+            observer.log(RDKafkaLogLevel::Debug, "METADATA", &line);
+            observer.has_new_id("a.b")
+        };
         let (old, new) = ("q8pPXkTmR2aW3v1c0xYz4g", "Zr7nB0cLQ5e+8sJd2kVh1w");
-        assert_eq!(topic_with_new_id(&line(old, new)), Some("a.b"));
-        assert_eq!(topic_with_new_id(&line(NO_TOPIC_ID, new)), None);
-        assert_eq!(topic_with_new_id(&line(old, NO_TOPIC_ID)), None);
+        assert!(!is_new_after(NO_TOPIC_ID, old) && !is_new_after(old, NO_TOPIC_ID));
+        assert_ne!(observer.topic_id("a.b"), 0);
+        assert!(is_new_after(old, new));
+    }
+
+    #[tokio::test]
+    async fn a_provider_that_fails_is_no_refusal_of_the_token() {
+        let observer = Observer::new("out", Some(Arc::new(OAuth::Librdkafka)));
+        let fail = |reason| observer.error(KafkaError::Global(Code::Authentication), reason);
+        fail("Failed to acquire SASL OAUTHBEARER token: Timeout was reached");
+        assert!(!observer.is_token_refused());
+        fail("SASL authentication error: invalid_token");
+        assert!(observer.is_token_refused());
     }
 
     #[test]

@@ -123,11 +123,10 @@ pub(super) fn complete(
         .set("enable.metrics.push", "false")
         .set_log_level(RDKafkaLogLevel::Warning);
     let oauth = OAuth::of(entry)?;
-    let has_extensions = !entry.sasl_extensions.is_empty();
-    if has_extensions {
+    if !entry.sasl_extensions.is_empty() {
         add_extensions(entry, client)?;
     }
-    add_security(entry, oauth.is_some() || has_extensions, client)?;
+    add_security(entry, oauth.is_some(), client)?;
     add_options(entry, client)?;
     client.create_native_config().map_err(mistake_of)?;
     Ok(oauth)

@@ -4,32 +4,29 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::proto::{ConsumerOffset, ConsumerOffsets, change_integration::Field};
+use cluster::StreamError;
+use cluster::proto::{ConsumerOffset, ConsumerOffsets, NotePositions, Stream, change_integration::Field};
 use config::Integration;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use rdkafka::consumer::BaseConsumer;
-use rdkafka::error::KafkaResult;
+use futures_util::future::{BoxFuture, join};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info};
+use tracing::debug;
 
 use super::consumer::{Consumer, Subscription};
-use super::observer::Observer;
-use super::saved_offsets;
 use crate::consume::{self, Log, Partition, Polled, Reader, Record};
 use crate::definition::{Mistake, Open};
 use crate::failure::{Failure, Kind};
 use crate::health::{Health, Source};
 use crate::pace::Backoff;
-use crate::target::{CommittedOffsets, Context};
+use crate::target::Context;
 
 /// Time that a stopping run gives its open messages, and then its commit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shortest time between two checks of the servers.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
-/// Time limit for reading or committing the offsets of a backup.
-const OUTSIDER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between two records of the positions in the cluster's log, if they have changed.
+const RECORD_PAUSE: Duration = Duration::from_secs(1);
 /// Time between two measurements of the lag.
 const SURVEY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -59,15 +56,8 @@ impl Log for Topics {
         publisher: &'a consume::Consumer,
     ) -> BoxFuture<'a, Result<(), Arc<Failure>>> {
         Box::pin(async move {
-            let group = self.group(context);
-            let moving = context
-                .closing
-                .run_until_cancelled(self.go_to_restored_offsets(context));
-            let Some(moved) = moving.await else { return Ok(()) };
-            moved.map_err(|reason| {
-                let text = format!("the offsets from the backup are not committed yet: {reason}");
-                Arc::new(Failure::new(Kind::Unavailable, text))
-            })?;
+            let group = self.group.clone();
+            let group = group.unwrap_or_else(|| context.default_name(&self.name));
             let (consumer, closed) = Consumer::join(&self.subscription, context, &self.name, &group)
                 .map_err(|error| Arc::new(Failure::new(Kind::Blocked, error)))?;
             let member = Member {
@@ -78,81 +68,79 @@ impl Log for Topics {
             let result = tokio::select! {
                 result = publisher.publish_all(context, &member) => result,
                 () = watch_servers(&context.health, &member.consumer) => Ok(()),
-                () = watch_offsets(context, &member.consumer) => Ok(()),
+                () = watch_lag(&member.consumer) => Ok(()),
+                () = member.keep_recording() => Ok(()),
                 () = overdue => Ok(()),
             };
+            let recording = member.record_positions();
             drop(member);
             // The next consumer repeats some records if the last commit takes longer.
-            let _ = timeout(CLOSE_TIMEOUT, closed).await;
+            let _ = timeout(CLOSE_TIMEOUT, join(closed, recording)).await;
             result
         })
     }
-
-    fn committed_offsets<'a>(&'a self, context: &'a Context) -> BoxFuture<'a, CommittedOffsets> {
-        Box::pin(self.ask_as_outsider(context, saved_offsets::read))
-    }
-}
-
-impl Topics {
-    fn group(&self, context: &Context) -> String {
-        self.group
-            .clone()
-            .unwrap_or_else(|| context.default_name(&self.name))
-    }
-
-    /// Commits the offsets that a restore has left, if any. The consumer must not be in its group.
-    async fn go_to_restored_offsets(&self, context: &Context) -> Result<(), String> {
-        let Some((name, offsets)) = restored_offsets(context) else {
-            return Ok(());
-        };
-        self.ask_as_outsider(context, move |client, topics| {
-            saved_offsets::commit(client, topics, &offsets)
-        })
-        .await?;
-        info!(integration = self.name, "going on from the offsets of a backup");
-        let streams = context.operator.cluster().streams();
-        let none = Field::RestoredOffsets(ConsumerOffsets::default());
-        streams
-            .change_integration(&name, none)
-            .await
-            .map_err(|error| error.to_string())
-    }
-
-    async fn ask_as_outsider<T: Send + 'static>(
-        &self,
-        context: &Context,
-        ask: impl FnOnce(&BaseConsumer<Observer>, &[String]) -> KafkaResult<T> + Send + 'static,
-    ) -> Result<T, String> {
-        let client = self.subscription.outsider(&self.name, &self.group(context));
-        let subscription = Arc::clone(&self.subscription);
-        let (sender, answer) = tokio::sync::oneshot::channel();
-        // The answer does not wait for the end of the client, which is slow if Kafka is away.
-        spawn_blocking(move || match client {
-            Ok(client) => drop(sender.send(ask(&client, &subscription.topics))),
-            Err(error) => drop(sender.send(Err(error))),
-        });
-        match timeout(OUTSIDER_TIMEOUT, answer).await {
-            Ok(Ok(answer)) => answer.map_err(|error| error.to_string()),
-            _ => Err(format!("Kafka has not answered within {OUTSIDER_TIMEOUT:?}")),
-        }
-    }
-}
-
-/// The name of the integration's stream, and the offsets that a restore has left there.
-fn restored_offsets(context: &Context) -> Option<(String, Vec<ConsumerOffset>)> {
-    let stream = context
-        .operator
-        .cluster()
-        .streams()
-        .find(&context.stream.as_ref()?.name)?;
-    let offsets = stream.restored_offsets.clone();
-    (!offsets.is_empty()).then(|| (stream.name.clone(), offsets))
 }
 
 /// A member of the consumer group.
 struct Member<'a> {
     consumer: Arc<Consumer>,
     context: &'a Context,
+}
+
+impl<'a> Member<'a> {
+    /// The integration's stream as it is now.
+    fn stream(&self) -> Arc<Stream> {
+        let streams = self.context.operator.cluster().streams();
+        let first = self.context.stream.as_ref();
+        first
+            .and_then(|first| streams.find(&first.name))
+            .unwrap_or_default()
+    }
+
+    /// Never returns.
+    async fn keep_recording(&self) {
+        loop {
+            sleep(RECORD_PAUSE).await;
+            self.record_positions().await;
+        }
+    }
+
+    /// Records the positions that have changed. The future does not need the consumer.
+    fn record_positions(&self) -> impl Future<Output = ()> + use<'a> {
+        let context = self.context;
+        let stream = self.stream();
+        let note = NotePositions {
+            offsets: self.consumer.offsets.unrecorded(&stream),
+            runner_epoch: Some(context.fence.map_or(0, |fence| fence.epoch)),
+        };
+        async move {
+            let streams = context.operator.cluster().streams();
+            if !note.offsets.is_empty()
+                && let Err(error) = streams
+                    .change_integration(&stream.name, Field::Positions(note))
+                    .await
+            {
+                debug!(%error, "positions not recorded");
+            }
+        }
+    }
+
+    /// Removes committed offsets from those that a restore has left. The others wait for their partitions.
+    async fn forget_restored(&self, committed: &[ConsumerOffset]) -> Result<(), StreamError> {
+        let stream = self.stream();
+        let mut offsets = stream.restored_offsets.clone();
+        offsets.retain(|one| !committed.contains(one));
+        if let Some(ConsumerOffset { topic, partition, .. }) = offsets.first() {
+            self.context.health.warn(format!(
+                "{} offsets of a backup wait for partitions that are not read now, such as {topic}, \
+                 partition {partition}",
+                offsets.len()
+            ));
+        }
+        let left = Field::RestoredOffsets(ConsumerOffsets { offsets });
+        let streams = self.context.operator.cluster().streams();
+        streams.change_integration(&stream.name, left).await
+    }
 }
 
 impl Reader for Member<'_> {
@@ -168,10 +156,16 @@ impl Reader for Member<'_> {
             let consumer = Arc::clone(&self.consumer);
             let now_ms = self.context.operator.date().unix_ms();
             let unavailable = |reason: String| Arc::new(Failure::new(Kind::Unavailable, reason));
-            let polled = spawn_blocking(move || consumer.poll(paused, count_max, now_ms)).await;
-            polled
+            let stream = self.stream();
+            let polled = spawn_blocking(move || consumer.poll(&stream, paused, count_max, now_ms)).await;
+            let (polled, restored) = polled
                 .map_err(|error| unavailable(error.to_string()))?
-                .map_err(|error| unavailable(error.to_string()))
+                .map_err(|error| unavailable(error.to_string()))?;
+            if !restored.is_empty() {
+                let forgotten = self.forget_restored(&restored).await;
+                forgotten.map_err(|error| unavailable(error.to_string()))?;
+            }
+            Ok(polled)
         })
     }
 
@@ -180,10 +174,9 @@ impl Reader for Member<'_> {
     }
 }
 
-/// Measures the lag again and again. `watch_servers` reports why it fails. Returns when a restore
-/// has brought other offsets.
-async fn watch_offsets(context: &Context, consumer: &Arc<Consumer>) {
-    while restored_offsets(context).is_none() {
+/// Measures the lag again and again. `watch_servers` reports why it fails. Never returns.
+async fn watch_lag(consumer: &Arc<Consumer>) {
+    loop {
         sleep(SURVEY_PAUSE).await;
         let asking = Arc::clone(consumer);
         if let Ok(Err(error)) = spawn_blocking(move || asking.survey()).await {

@@ -13,8 +13,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use cluster_proto::{
-    AdvanceGrowth, ChangeIntegration, ChangeStream, DeclareStream, Growth, OpenGroup, RewindGroup, Stream,
-    growth::Phase,
+    AdvanceGrowth, ChangeIntegration, ChangeStream, DeclareStream, Growth, NotePositions, OpenGroup,
+    RewindGroup, Stream, growth::Phase,
 };
 use cluster_proto::{change_integration::Field, change_stream::Change};
 use mqtt_topic::{FilterTree, TopicFilter};
@@ -28,6 +28,8 @@ use crate::placement::shard_of;
 /// Maximum number of streams and groups in a cluster.
 pub const STREAMS_MAX: usize = 1000;
 const PARTITIONS_DEFAULT: u32 = 4;
+/// Most positions of one consumer. Those that have not changed for the longest time are forgotten.
+const POSITIONS_MAX: usize = 10_000;
 /// The ids and versions that a disaster recovery skips, because lost entries may have used them.
 const SKIPPED_BY_RECOVERY: u64 = 1 << 32;
 /// The first letter of a stream's key in a checkpoint.
@@ -119,6 +121,12 @@ impl Catalog {
         self.restore(stream);
     }
 
+    /// Replaces a stream after a change that concerns no reader, so its version stays.
+    fn set_unversioned(&mut self, stream: Stream) {
+        self.changed.insert(stream.name.clone());
+        self.streams.insert(stream.name.clone(), Arc::new(stream));
+    }
+
     /// Prepares for a disaster recovery. Shards may have lost the end of their logs, so the
     /// positions that growths have recorded are no longer valid.
     pub(super) fn recover(&mut self) {
@@ -180,8 +188,13 @@ impl MetaState {
             Change::Declare(declare) => Some(self.declared(&name, known, declare)?),
             Change::Rewind(rewind) => Some(rewound(known.ok_or(NO_SUCH_STREAM)?, &rewind)?),
             Change::Integration(change) => {
-                let version = self.streams.version + 1;
-                Some(changed(known.ok_or(NO_SUCH_STREAM)?, change, version)?)
+                let is_position = matches!(change.field, Some(Field::Positions(_)));
+                let stream = changed(known.ok_or(NO_SUCH_STREAM)?, change, self.streams.version + 1)?;
+                if is_position {
+                    self.streams.set_unversioned(stream);
+                    return Ok(());
+                }
+                Some(stream)
             }
             Change::Advance(advance) => Some(advanced(known.ok_or(NO_SUCH_STREAM)?, advance)?),
             Change::Delete(delete) if known.ok_or(NO_SUCH_STREAM)?.version == delete.version => None,
@@ -342,12 +355,30 @@ fn changed(mut stream: Stream, change: ChangeIntegration, version: u64) -> Resul
         Field::CopiedFilters(list) => stream.copied_filters = list.filters,
         Field::RemoteFilters(list) => stream.remote_filters = list.filters,
         Field::RestoredOffsets(list) => stream.restored_offsets = list.offsets,
+        Field::Positions(note) => note_positions(&mut stream, note)?,
         Field::Runner(node) => {
             stream.runner = node;
             stream.runner_epoch = version;
         }
     }
     Ok(stream)
+}
+
+fn note_positions(stream: &mut Stream, note: NotePositions) -> Result<(), &'static str> {
+    let mut all = std::mem::take(&mut stream.positions);
+    let mut seen = BTreeSet::new();
+    match note.runner_epoch {
+        Some(epoch) if epoch == stream.runner_epoch => all.extend(note.offsets),
+        Some(_) => return Err("another node runs the integration by now"),
+        None => all = [note.offsets, all].concat(),
+    }
+    // The last position of each partition stays.
+    all.reverse();
+    all.retain(|one| seen.insert((one.topic.clone(), one.partition)));
+    all.truncate(POSITIONS_MAX);
+    all.reverse();
+    stream.positions = all;
+    Ok(())
 }
 
 fn advanced(mut stream: Stream, advance: AdvanceGrowth) -> Result<Stream, &'static str> {

@@ -137,6 +137,15 @@ impl Streams {
         name: &str,
         field: change_integration::Field,
     ) -> Result<(), StreamError> {
+        let is_position = matches!(field, change_integration::Field::Positions(_));
+        if is_position
+            && !self
+                .meta
+                .uses_protocol(cluster_state::protocol::CONSUMER_POSITIONS)
+        {
+            let reason = "the cluster keeps no positions of consumers until all nodes run version 0.8.0";
+            return Err(StreamError::Conflict(reason.to_owned()));
+        }
         let change = ChangeIntegration { field: Some(field) };
         self.change(name, Change::Integration(change)).await
     }

@@ -6,7 +6,8 @@ use api::{Items, Opening, Original, SavedOffset, SavedOffsets, TakenBackup, WILL
 use axum::response::NoContent;
 use cluster::access::ChangeError;
 use cluster::proto::{
-    ConsumerOffset, ConsumerOffsets, LastBackup, NoteOriginal, Stream, change_integration::Field,
+    ConsumerOffset, ConsumerOffsets, LastBackup, NoteOriginal, NotePositions, Stream,
+    change_integration::Field,
 };
 use tracing::info;
 
@@ -61,26 +62,51 @@ fn confirmed(result: Result<(), ChangeError>) -> Done {
 }
 
 pub(crate) async fn save_offsets(this: ThisNode) -> Reply<SavedOffsets> {
-    this.ready()?;
     let mut saved = SavedOffsets::default();
-    for (integration, committed) in (this.process.committed_offsets)().await {
-        match committed {
-            Ok(offsets) => saved.items.extend(offsets.into_iter().map(|one| SavedOffset {
-                integration: integration.clone(),
-                topic: one.topic,
-                partition: one.partition,
-                offset: one.offset,
-                metadata: one.metadata,
-            })),
-            Err(reason) => saved
-                .notes
-                .push(format!("the offsets of {integration} are missing: {reason}")),
+    for stream in this.ready()?.cluster().streams().all() {
+        // A rewind that is still to come replaces the position.
+        let offsets = stream.positions.iter().chain(&stream.restored_offsets);
+        let offsets = BTreeMap::from_iter(offsets.map(|one| ((&one.topic, one.partition), one)));
+        saved.items.extend(offsets.into_values().map(|one| SavedOffset {
+            integration: stream.integration().unwrap_or_default().to_owned(),
+            topic: one.topic.clone(),
+            partition: one.partition,
+            offset: one.offset,
+            metadata: one.metadata.clone(),
+        }));
+    }
+    for (integration, topic) in (this.process.consumed_topics)() {
+        let is_of_topic = |one: &SavedOffset| one.integration == integration && one.topic == topic;
+        if !saved.items.iter().any(is_of_topic) {
+            saved.notes.push(format!(
+                "the offsets of {integration} are missing for topic {topic}: they are recorded once it reads \
+                 that topic while all nodes run version 0.8.0 or later"
+            ));
         }
     }
     Ok(Json(saved))
 }
 
+pub(crate) async fn add_offsets(this: ThisNode, Json(saved): Json<Items<SavedOffset>>) -> Done {
+    let positions = |list: ConsumerOffsets| {
+        Field::Positions(NotePositions {
+            offsets: list.offsets,
+            runner_epoch: None,
+        })
+    };
+    change_offsets(this, saved, positions, "offsets added").await
+}
+
 pub(crate) async fn restore_offsets(this: ThisNode, Json(saved): Json<Items<SavedOffset>>) -> Done {
+    change_offsets(this, saved, Field::RestoredOffsets, "offsets restored").await
+}
+
+async fn change_offsets(
+    this: ThisNode,
+    saved: Items<SavedOffset>,
+    field: fn(ConsumerOffsets) -> Field,
+    event: &str,
+) -> Done {
     let operator = this.ready()?;
     let mut integrations = BTreeMap::<String, ConsumerOffsets>::new();
     for one in saved.items {
@@ -98,11 +124,9 @@ pub(crate) async fn restore_offsets(this: ThisNode, Json(saved): Json<Items<Save
     for (integration, offsets) in integrations {
         let name = format!("{}{integration}", Stream::INTEGRATION_PREFIX);
         let streams = operator.cluster().streams();
-        let changed = streams
-            .change_integration(&name, Field::RestoredOffsets(offsets))
-            .await;
+        let changed = streams.change_integration(&name, field(offsets)).await;
         changed.map_err(|error| failure(&name, &error))?;
-        info!(target: "audit", event = "offsets restored", name = ?integration);
+        info!(target: "audit", event, name = ?integration);
     }
     Ok(NoContent)
 }

@@ -1,4 +1,4 @@
-//! The section of a backup with the offsets that integrations have committed in Kafka.
+//! The section of a backup with the positions of the integrations that consume from Kafka.
 
 use api::{Items, SavedOffset, routes};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::backup_streams::status_of;
 
-/// Returns a description of them, if there are any. A Kafka that is away does not fail the backup.
+/// Returns a description of them, if there are any.
 pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<Vec<String>> {
     let saved = ctl.ask(routes::save_offsets())?;
     for note in &saved.notes {
@@ -26,7 +26,8 @@ pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Resu
     ))
 }
 
-pub(super) fn restore(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
+/// Gives consumers the positions that they lack. If it `rewinds`, they go back to the saved ones.
+pub(super) fn restore(ctl: &Ctl<'_>, rewinds: bool, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
     let mut offsets: Vec<SavedOffset> = Vec::new();
     let mut lacks_some = false;
     while let Some(line) = lines.next_line()? {
@@ -39,19 +40,32 @@ pub(super) fn restore(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::Result<
     }
     let mut restored = 0;
     for own in offsets.chunk_by(|one, other| one.integration == other.integration) {
-        match ctl.send(routes::restore_offsets(&Items { items: own.to_vec() })) {
-            Err(error) if status_of(&error) == Some(404) => {
-                let name = plain(&own[0].integration);
-                eprintln!(
-                    "flotilla: the offsets of {name} are not restored: configure this integration first"
-                );
+        let name = plain(&own[0].integration);
+        let items = Items { items: own.to_vec() };
+        let call = if rewinds {
+            routes::restore_offsets(&items)
+        } else {
+            routes::add_offsets(&items)
+        };
+        let advice = match ctl.send(call) {
+            Err(error) if status_of(&error) == Some(404) => "configure this integration",
+            // A node of 0.7.0 lacks the route.
+            Err(error) if matches!(status_of(&error), Some(405 | 409)) && !rewinds => "upgrade all nodes",
+            answer => {
+                answer?;
+                restored += own.len();
+                continue;
             }
-            answer => restored += answer.map(|_| own.len())?,
-        }
+        };
+        eprintln!("flotilla: the offsets of {name} are not restored: {advice}, and repeat the restore");
     }
     Ok(Outcome {
-        is_complete: restored == offsets.len() && !lacks_some,
+        is_complete: restored == offsets.len() && !(rewinds && lacks_some),
         json: restored.into(),
-        text: format!("restored: {restored} offsets in Kafka\n"),
+        text: if offsets.is_empty() && !rewinds {
+            String::new()
+        } else {
+            format!("restored: {restored} offsets in Kafka\n")
+        },
     })
 }

@@ -76,10 +76,12 @@ impl RestoreFlags {
     }
 
     fn wants(&self, part: Part) -> bool {
-        match part {
-            Part::Offsets => self.rewind_kafka || self.only.contains(&part),
-            _ => self.only.is_empty() || self.only.contains(&part),
-        }
+        self.only.is_empty() || self.only.contains(&part) || part == Part::Offsets && self.rewind_kafka
+    }
+
+    /// Whether the saved offsets replace those that the groups have in Kafka.
+    fn rewinds(&self) -> bool {
+        self.rewind_kafka || self.only.contains(&Part::Offsets)
     }
 }
 
@@ -182,7 +184,7 @@ fn restore_section(
     let progress = Progress::new(flags.progress.progress);
     let pace = Pace::new(flags.rate, status.awaits_restore);
     match section {
-        Section::Offsets => offsets::restore(ctl, lines),
+        Section::Offsets => offsets::restore(ctl, flags.rewinds(), lines),
         Section::Timers => {
             let is_origin = archive.is_of(&status.cluster_id);
             timers::restore(ctl, flags.all_timers, is_origin, pace, lines, progress)
