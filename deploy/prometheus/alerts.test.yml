@@ -832,6 +832,8 @@ tests:
         values: 1x30
       - series: flotilla_backup_overdue_seconds{job="flotilla",instance="a"}
         values: 0x10 60+60x20
+      - series: flotilla_integrations_paused_in_copy{job="flotilla",instance="a"}
+        values: 2x30
       - series: flotilla_cluster_awaits_restore{job="flotilla",instance="a"}
         values: 1x30
     promql_expr_test:
@@ -843,6 +845,8 @@ tests:
           - labels: '{alertname="FlotillaBackupOverdue"}'
             value: 1
           - labels: '{alertname="FlotillaAwaitsRestore"}'
+            value: 1
+          - labels: '{alertname="FlotillaCopyPaused"}'
             value: 1
 
   - name: a link to a node that is down is no matter of the link

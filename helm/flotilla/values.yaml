@@ -223,12 +223,14 @@ backup:
   resources: {}
   ## @param backup.restore File on the volume to restore, or `latest`. While it is set, services lead no clients to the nodes and backups pause (docs/operation/kubernetes.md)
   restore: ""
-  ## @param backup.restoreId A cluster restores each name once. Another id repeats the restore
+  ## @param backup.restoreId A cluster restores each name once. With another id, it restores what was left out
   restoreId: ""
   ## @param backup.restoreAllTimers Also restore timers that may have fired or been cancelled
   restoreAllTimers: false
-  ## @param backup.restoreReplaces A new cluster replaces the original, which must be gone: it takes its names in Kafka and at bridged brokers, and publishes its wills. Otherwise it is a copy
-  restoreReplaces: false
+  ## @param backup.restoreOverwrites Set a running cluster's retained messages, passwords and rules back to the backup
+  restoreOverwrites: false
+  ## @param backup.restoreReplaces [nullable] `true`: a new cluster replaces the original, which must be gone. `false`: it is a copy, with paused integrations. Required with a bridge or a consumer
+  restoreReplaces: null
   ## @param backup.restoreWillWait Time after which a replacement publishes the retained wills of clients that have not returned; empty: 10 minutes
   restoreWillWait: ""
   ## @param backup.restoreRewindsKafka Move consumers back to the saved offsets in Kafka

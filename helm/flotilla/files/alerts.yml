@@ -276,6 +276,15 @@ groups:
           summary: The cluster waits for a restore
           description: It admits no client, and runs no integration or timer.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaAwaitsRestore.md'
+      - alert: FlotillaCopyPaused
+        expr: max by (namespace, release) (flotilla_integrations_paused_in_copy{job="flotilla"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: This copy of a cluster has {{ $value }} paused integrations
+          description: They would reach the original's targets. Check each target, and run `flotilla ctl integrations resume NAME`.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaCopyPaused.md'
       - alert: FlotillaBackupOverdue
         expr: min by (namespace, release) (flotilla_backup_overdue_seconds{job="flotilla"} and flotilla_cluster_has_quorum{job="flotilla"} == 1) >= 1
         for: 1m

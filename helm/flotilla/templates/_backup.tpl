@@ -2,7 +2,7 @@
 {{- define "flotilla.backup" -}}
 {{- $defaults := dict "enabled" false "schedule" "0 2 * * *" "timeZone" "Etc/UTC" "keep" 7 "timeoutSeconds" 21600
       "existingClaim" "" "size" "20Gi" "storageClass" "" "resources" dict "restore" "" "restoreId" ""
-      "restoreAllTimers" false "restoreReplaces" false "restoreWillWait" "" "restoreRewindsKafka" false "alertAfter" "" -}}
+      "restoreAllTimers" false "restoreOverwrites" false "restoreWillWait" "" "restoreRewindsKafka" false "alertAfter" "" -}}
 {{- mergeOverwrite $defaults (default dict .Values.backup | deepCopy) | toJson -}}
 {{- end -}}
 

@@ -47,6 +47,13 @@
 {{- if and $backup.restore (not (or $backup.enabled $backup.existingClaim)) -}}
 {{- fail "backup.restore: there is no volume with backups; set backup.existingClaim or backup.enabled" -}}
 {{- end -}}
+{{- if and $backup.restore (not (kindIs "bool" $backup.restoreReplaces)) -}}
+{{- range $name, $entry := .Values.config.integrations -}}
+{{- if and (kindIs "map" $entry) (or (eq (toString $entry.kind) "mqtt") $entry.consume) -}}
+{{- fail (printf "backup.restoreReplaces: choose how the integration %s goes on. Set true if the original cluster is gone, or false for a copy whose integrations are paused" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 {{- $access := default dict .Values.config.access -}}
 {{- if gt (len (compact (list .Values.access.rules .Values.access.existingSecret $access.rules $access.mosquitto_acl))) 1 -}}
 {{- fail "access.rules, access.existingSecret, config.access.rules and config.access.mosquitto_acl exclude each other" -}}

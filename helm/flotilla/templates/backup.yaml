@@ -72,6 +72,9 @@ spec:
 {{- if $backup.restoreAllTimers }}
 {{- $args = append $args "--all-timers" }}
 {{- end }}
+{{- if $backup.restoreOverwrites }}
+{{- $args = append $args "--overwrite" }}
+{{- end }}
 {{- if not $backup.restoreReplaces }}
 {{- $args = append $args "--copy" }}
 {{- else if $backup.restoreWillWait }}

@@ -103,6 +103,28 @@ fn a_restore_keeps_clients_out_and_pauses_backups_without_restarting_pods() -> R
 
 #[test]
 #[cfg_attr(missing = "helm", ignore = "needs helm")]
+fn a_restore_with_a_bridge_or_a_consumer_needs_the_choice_between_copy_and_replacement() -> Result<()> {
+    for integration in [
+        r#"{"kind":"mqtt","url":"mqtt://cloud.example","subscribe":["a"]}"#,
+        r#"{"kind":"kafka","servers":["kafka.example:9092"],"consume":["a"],"topic":"a"}"#,
+    ] {
+        let integration = format!("config.integrations.remote={integration}");
+        let with = |values| {
+            render(
+                &tool("helm"),
+                &["--set", ENABLED, "--set-json", &integration, "--set", values],
+            )
+        };
+        let error = with("backup.restore=latest").unwrap_err().to_string();
+        ensure!(error.contains("backup.restoreReplaces: choose"), "{error}");
+        let copy = with("backup.restore=latest,backup.restoreReplaces=false,backup.restoreOverwrites=true")?;
+        ensure!(copy.contains("- --copy") && copy.contains("- --overwrite"));
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(missing = "helm", ignore = "needs helm")]
 fn jobs_that_could_not_work_are_refused() {
     for (values, expected) in [
         ("backup.enabled=true", "admin.tokens.existingSecret"),

@@ -201,6 +201,11 @@ async fn queued_message_and_overdue_timer_get_receipts_after_a_restore() -> Resu
         "{said}"
     );
     ctl(new.admin_addr(), "restore --all-timers", &backup)?;
+    let said = ctl(new.admin_addr(), "restore --all-timers", &backup)?;
+    ensure!(
+        said.contains("0 timers set, 1 pending or restored earlier"),
+        "{said}"
+    );
 
     let mut app = subscriber(
         new.mqtt_addr(),

@@ -21,6 +21,7 @@ mod proxied_names;
 mod publish;
 mod refusals;
 mod reload;
+mod repeated_restore;
 mod restore;
 mod roles;
 mod scopes;

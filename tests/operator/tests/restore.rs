@@ -237,7 +237,7 @@ async fn an_exact_restore_removes_within_its_scope_and_opens_nothing() -> Result
 
     ctl(&node, "rules add 'allow all #'")?;
     ensure!(refusal(&node, "restore --exact", &empty).contains("would remove all"));
-    ensure!(refusal(&node, "restore --exact", &without_passwords).contains("exit status: 3"));
+    ensure!(refusal(&node, "restore --exact --overwrite", &without_passwords).contains("exit status: 3"));
     let is_enabled = |list: &str| {
         node.admin_get(&format!("/api/v1/{list}"))
             .is_ok_and(|text| text.contains(r#""enabled":true"#))
@@ -267,4 +267,134 @@ async fn only_a_complete_backup_has_an_age_and_becomes_overdue() -> Result<()> {
     ensure!(ctl(&node, "overview")?.contains("last complete backup: "));
     ctl(&node, "backup --alert-after 0")?;
     wait_for(async || !is_overdue(), LIMIT).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_opens_with_paused_integrations_and_an_alarm_until_an_operator_decides() -> Result<()> {
+    let hook = "[integrations.out]\nkind = 'http'\nfrom = ['a']\nurl = 'http://127.0.0.1:9/'\n";
+    let backup = ctl(&node(hook)?, "backup")?;
+    let is_paused =
+        |node: &Broker| Ok::<_, anyhow::Error>(column(node, "integrations", "state")? == json!(["paused"]));
+    let has_alarm = |node: &Broker| {
+        node.admin_get("/api/v1/overview")
+            .map(|text| text.contains("copy_paused"))
+    };
+
+    let replacement = node(&format!("{WAITING}{hook}"))?;
+    ctl_json(&replacement, "restore", &backup)?;
+    ensure!(!is_paused(&replacement)?);
+
+    let mut copy = node(&format!("{WAITING}{hook}"))?;
+    ctl_json(&copy, "restore --copy", &backup)?;
+    copy.kill9();
+    copy.restart()?;
+    wait_for(
+        async || matches!((is_paused(&copy), has_alarm(&copy)), (Ok(true), Ok(true))),
+        LIMIT,
+    )
+    .await?;
+    ctl(&copy, "integrations resume out")?;
+    // A repeated restore does not pause it again.
+    ctl_json(&copy, "restore --copy", &backup)?;
+    wait_for(
+        async || matches!((is_paused(&copy), has_alarm(&copy)), (Ok(false), Ok(false))),
+        LIMIT,
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plain_restore_sets_no_value_password_or_rule_back() -> Result<()> {
+    let change = |node: &Broker, value: &str, user_command: &str| {
+        ctl(node, &format!("publish valve {value} --retain"))?;
+        harness::ctl(
+            node.admin_addr(),
+            &format!("users {user_command} anna"),
+            &format!("{value} sesame\n"),
+        )?;
+        ctl(node, &format!("rules add 'allow all {value}/#'"))
+    };
+    let state = |node: &Broker| -> Result<Value> {
+        let users = ctl(node, "backup --only users,rules")?;
+        let users = users.lines().filter(|line| !line.contains("flotilla_backup"));
+        Ok(json!([
+            column(node, "retained", "payload")?,
+            Vec::from_iter(users)
+        ]))
+    };
+    let own = node("")?;
+    ctl(&own, "users add contractor --no-password")?;
+    ctl(&own, "publish lamp on --retain")?;
+    change(&own, "open", "add")?;
+    let (saved, backup) = (state(&own)?, ctl(&own, "backup")?);
+
+    // Another cluster gets what it lacks, and keeps what it has.
+    let other = node("")?;
+    change(&other, "closed", "add")?;
+    let told = refusal(&other, "restore", &backup);
+    ensure!(
+        told.contains("exit status: 3") && told.matches("different in the cluster").count() == 3,
+        "{told}"
+    );
+    ensure!(column(&other, "retained", "payload")? == json!(["on", "closed"]));
+    ensure!(column(&other, "users", "name")? == json!(["anna", "contractor"]));
+    ensure!(refusal(&other, "restore", &backup) == told);
+
+    ctl(&own, "users remove contractor")?;
+    change(&own, "closed", "passwd")?;
+    let newer = state(&own)?;
+    let told = refusal(&own, "restore", &backup);
+    for line in [
+        "users, missing in the cluster: contractor",
+        "users, different in the cluster: anna",
+        "retained, different in the cluster: valve",
+        "rules, different in the cluster",
+        "nothing was restored",
+    ] {
+        ensure!(told.contains(line) && !told.contains("lamp"), "{told}");
+    }
+    ensure!(state(&own)? == newer);
+    for node in [&own, &other] {
+        ctl_json(node, "restore --overwrite", &backup)?;
+        ensure!(state(node)? == saved);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_backup_of_the_replaced_cluster_counts_as_an_own_one() -> Result<()> {
+    let old = node("")?;
+    let (earlier, last) = (ctl(&old, "backup")?, ctl(&old, "backup")?);
+    let new = node(WAITING)?;
+    ctl_json(&new, "restore", &last)?;
+    ctl_json(&new, "restore", &last)?;
+    ensure!(refusal(&new, "restore", &earlier).contains("--overwrite"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_device_that_connects_before_the_restore_gets_its_queue_and_subscriptions() -> Result<()> {
+    let door = || ConnectOptions::v5("door").persistent();
+    let old = node("")?;
+    let mut device = Client::connect(old.mqtt_addr(), door()).await?;
+    device.subscribe("commands", 1).await?;
+    device.subscribe("time", 0).await?;
+    device.disconnect().await?;
+    ctl(&old, "publish commands saved")?;
+    let backup = ctl(&old, "backup")?;
+
+    let new = node("")?;
+    let mut device = Client::connect(new.mqtt_addr(), door()).await?;
+    device.subscribe("commands", 1).await?;
+    ctl_json(&new, "restore", &backup)?;
+    device.drain_until_closed().await?;
+    let mut device = Client::connect(new.mqtt_addr(), door()).await?;
+    ensure!(device.receive().await?.publication.payload() == "saved");
+    ctl_json(&new, "restore", &backup)?;
+    ctl(&new, "publish time noon --qos 0")?;
+    ensure!(device.receive().await?.publication.payload() == "noon");
+    // A second backup may have the same commands.
+    ensure!(refusal(&new, "restore", &ctl(&old, "backup")?).contains("exit status: 3"));
+    ensure!(device.receive_all().await?.is_empty());
+    Ok(())
 }

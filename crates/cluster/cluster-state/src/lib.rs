@@ -14,6 +14,7 @@ pub mod meta;
 mod offsets;
 pub mod placement;
 pub mod protocol;
+mod restored_lines;
 pub mod shard;
 mod spread;
 

@@ -19,6 +19,8 @@ pub const ZERO_EXPIRY: u32 = 10;
 pub const ORDERED_CONNECTS: u32 = 10;
 /// A session records whether its user has a password, and a tenant's deletion which streams it left.
 pub const REUSED_NAMES: u32 = 10;
+/// Each line of a backup is restored once, also into a session that exists. A copy opens paused.
+pub const HARMLESS_RESTORES: u32 = 10;
 /// A consumer of Kafka records its positions in the meta group.
 pub const CONSUMER_POSITIONS: u32 = 10;
 

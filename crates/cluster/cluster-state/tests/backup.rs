@@ -5,7 +5,7 @@ use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
     Acknowledge, Append, Connect, Publication, Receive, RestoreLimits, RestoreMessage, RestoreSession,
-    SequenceRange, Subscription, rejected::Reason,
+    SavedLine, SequenceRange, Subscription, rejected::Reason,
 };
 use cluster_state::{DropReason, Effect};
 
@@ -87,6 +87,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
                 share_filter: copy.share_filter.unwrap_or_default(),
                 received: copy.item.received,
                 missed: copy.item.missed,
+                line: None,
             }));
         }
     }
@@ -506,4 +507,118 @@ fn a_restored_gap_is_no_larger_than_its_unused_numbers() {
     let mut shard = keeping_messages();
     restore_twice(&mut shard, &session, &messages);
     assert_eq!(gaps(&shard), (vec![(2, 2), (6, 3)], 3));
+}
+
+/// A line of another cluster's backup.
+pub(crate) fn saved_line(backup: u64, number: u64) -> SavedLine {
+    SavedLine {
+        backup,
+        number,
+        is_foreign: true,
+        ..SavedLine::default()
+    }
+}
+
+/// The numbered lines of a backup in which `c` waits for three messages.
+fn numbered_lines(backup: u64) -> Vec<Command> {
+    let session = Command::RestoreSession(RestoreSession {
+        backup,
+        line: Some(saved_line(backup, 1)),
+        subscriptions: vec![subscription("a/#", 1), subscription("b", 1)],
+        ..empty_session("c")
+    });
+    let messages = (2..5).map(|number| {
+        Command::RestoreMessage(RestoreMessage {
+            backup,
+            line: Some(saved_line(backup, number)),
+            ..saved("c", number, &format!("saved {number}"))
+        })
+    });
+    std::iter::once(session).chain(messages).collect()
+}
+
+/// Connects `c`, and returns the payloads that it gets and acknowledges.
+fn visit(shard: &mut Shard) -> Vec<String> {
+    let epoch = shard.connect("c").epoch;
+    let payloads = shard.payloads("c");
+    for item in shard.queue("c") {
+        shard.acknowledge("c", epoch, item.sequence, item.sequence);
+    }
+    shard.disconnect("c", epoch);
+    payloads
+}
+
+#[test]
+fn a_client_gets_its_saved_messages_once_whenever_it_connects_during_a_restore() {
+    for interrupted_after in 0..=4 {
+        let mut shard = keeping_messages();
+        restore(&mut shard, numbered_lines(BACKUP)[..interrupted_after].to_vec());
+        let mut received = Vec::new();
+        for _ in 0..3 {
+            received.extend(visit(&mut shard));
+            shard.restart();
+            restore(&mut shard, numbered_lines(BACKUP));
+        }
+        assert_eq!(received, ["saved 2", "saved 3", "saved 4"], "{interrupted_after}");
+        assert_eq!(shard.append(message("b", "new", 1)), (1, 0));
+    }
+}
+
+#[test]
+fn a_connected_client_keeps_its_own_messages_and_options_and_reconnects_for_missing_subscriptions() {
+    let mut shard = keeping_messages();
+    shard.subscriber("c", "a/#", 2);
+    shard.append(message("a/1", "live", 2));
+    let responses = restore(&mut shard, numbered_lines(BACKUP));
+    assert!(matches!(&responses[0], Response::Subscribed(answer) if answer.needs_reconnect));
+    assert!(shard.has(|effect| matches!(effect, Effect::QueueGrew { .. })));
+    assert_eq!(shard.payloads("c"), ["live", "saved 2", "saved 3", "saved 4"]);
+    let subscriptions = shard.connect("c").subscriptions;
+    assert_eq!(subscriptions, [subscription("a/#", 2), subscription("b", 1)]);
+}
+
+#[test]
+fn a_session_in_use_takes_nothing_of_another_user_its_own_cluster_or_a_second_backup() {
+    let changes: [fn(&mut Shard, &mut RestoreSession); 3] = [
+        |_, session| session.user = "another".into(),
+        |_, session| session.line.as_mut().unwrap().is_foreign = false,
+        |shard, _| drop(restore(shard, numbered_lines(BACKUP + 1))),
+    ];
+    for change in changes {
+        let mut shard = keeping_messages();
+        shard.connect("c");
+        let mut lines = numbered_lines(BACKUP);
+        let Command::RestoreSession(session) = &mut lines[0] else {
+            unreachable!("the session comes first");
+        };
+        change(&mut shard, session);
+        let before = shard.payloads("c");
+        let responses = restore(&mut shard, lines);
+        assert!(responses.iter().all(|response| reason(response).is_some()));
+        assert_eq!(shard.payloads("c"), before);
+    }
+}
+
+#[test]
+fn a_command_that_finds_no_room_has_no_outcome_until_a_later_restore_brings_it() {
+    let mut shard = keeping_messages();
+    let with_room_for = |messages_max| {
+        let mut lines = numbered_lines(BACKUP);
+        for line in &mut lines {
+            if let Command::RestoreMessage(message) = line {
+                message.set_tracking(cluster_proto::Tracking::Outcome);
+                message.limits = Some(RestoreLimits {
+                    messages_max,
+                    ..RestoreLimits::default()
+                });
+            }
+        }
+        lines
+    };
+    restore(&mut shard, with_room_for(1));
+    assert_eq!(shard.payloads("c"), ["saved 2"]);
+    assert_eq!(shard.drain_outbox(), [""; 0]);
+    restore(&mut shard, with_room_for(10));
+    assert_eq!(visit(&mut shard), ["saved 2", "saved 3", "saved 4"]);
+    assert_eq!(shard.drain_outbox().len(), 3);
 }

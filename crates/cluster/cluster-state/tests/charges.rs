@@ -72,7 +72,7 @@ fn meta_class(command: &ForMeta) -> Class {
         AddPattern(_) | RetirePattern(_) | RemovePattern(_) | RemoveMovedRoutes(_) => Class::NoGrowth,
         Found(_) | Join(_) | Retire(_) | Place(_) | NodeDown(_) | Leave(_) | Recover(_)
         | RaiseProtocol(_) | ChangeAccess(_) | DeclareSettings(_) | RecordVoters(_) | BeginEra(_)
-        | NoteOriginal(_) | OpenCluster(_) | NoteBackup(_) => Class::NotOfClients,
+        | NoteOriginal(_) | OpenCluster(_) | NoteBackup(_) | NoteRestored(_) => Class::NotOfClients,
     }
 }
 

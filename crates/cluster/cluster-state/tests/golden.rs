@@ -304,6 +304,7 @@ fn restored() -> Shard {
         next_sequence: 300,
         sent_before: 7,
         missed_at_end: 0,
+        line: None,
         queue_messages_max: 1000,
         queue_bytes_max: 1 << 20,
         drop_oldest: true,
@@ -323,6 +324,7 @@ fn restored() -> Shard {
             received: sequence == 6,
             missed: 0,
             limits: None,
+            line: None,
         }));
     }
     shard

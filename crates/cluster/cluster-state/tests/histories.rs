@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::backup::saved_line;
 use crate::common::outcomes::Outcomes;
 use crate::common::{NEVER_S, Shard, digest, message, will, will_with_author};
 use crate::timers::{terms, timer};
@@ -241,6 +242,7 @@ fn restore() -> impl Strategy<Value = Command> {
                 Command::RestoreSession(RestoreSession {
                     is_dormant: next_sequence % 2 == 0,
                     missed_at_end: next_sequence % 3,
+                    line: (sent_before % 3 > 0).then(|| saved_line(backup, sent_before)),
                     will: (next_sequence % 4 == 0).then(Box::default),
                     streams: Vec::new(),
                     backup,
@@ -280,6 +282,7 @@ fn restore() -> impl Strategy<Value = Command> {
                     }),
                     tracking: i32::from(share_filter.is_empty() && !is_named && !received),
                     missed: sequence % 4,
+                    line: (qos > 1).then(|| saved_line(backup, 100 + sequence)),
                     digest: if is_named {
                         digest(sequence as u8 / 3)
                     } else {

@@ -97,6 +97,8 @@ pub struct Call<R = Untyped> {
     pub target: String,
     /// A JSON document.
     pub body: Option<String>,
+    /// Further headers, with their names in lower case.
+    pub headers: Vec<(&'static str, String)>,
     /// The path with its name in hex, if a proxy could change the name.
     hex_path: Option<String>,
     response: PhantomData<R>,
@@ -109,6 +111,7 @@ impl<R> Call<R> {
             method: method.to_ascii_uppercase(),
             target: target.to_owned(),
             body: None,
+            headers: Vec::new(),
             hex_path: None,
             response: PhantomData,
         }

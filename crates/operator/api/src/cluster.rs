@@ -17,6 +17,10 @@ pub struct ClusterStatus {
     pub name_id: String,
     /// Whether the cluster waits for a restore, and admits no client.
     pub awaits_restore: bool,
+    /// Id of the backup for which the cluster has waited. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub restored_backup: Option<String>,
     /// Seconds since the start of the last complete backup. Absent before the first one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

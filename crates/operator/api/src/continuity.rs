@@ -1,5 +1,7 @@
 //! The wait for a restore, the record of backups, and the saved offsets of consumers.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -10,6 +12,23 @@ pub const AWAITS_RESTORE: &str = "the cluster waits for a restore, and admits no
 pub const CLUSTER_ID_DIGITS: usize = 32;
 /// The default of [`Opening::will_wait_s`].
 pub const WILL_WAIT_S: u32 = 600;
+
+/// The header with [`SavedLines`] in JSON.
+pub const SAVED_LINES_HEADER: &str = "flotilla-saved-lines";
+
+/// The lines of a backup that a request restores. The cluster restores each of them only once.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct SavedLines {
+    /// Id of the backup, 16 hexadecimal digits.
+    pub backup: String,
+    /// The number of each item's line. Rules, a stream's messages, and each thousand entries of an
+    /// import have only one.
+    pub numbers: Vec<u64>,
+    /// Lines that are restored, at the latest with this request. They keep the record short.
+    pub done: Range<u64>,
+    /// The backup is of another cluster.
+    pub is_foreign: bool,
+}
 
 /// The cluster whose backup is being restored.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

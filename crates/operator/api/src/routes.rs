@@ -208,7 +208,7 @@ calls::routes! {
     /// Restores one part of a backup.
     ///
     /// Responds when it is committed and all nodes route by its subscriptions. Existing sessions
-    /// are left unchanged.
+    /// are left unchanged, unless the request has the header `Flotilla-Saved-Lines`.
     restore_sessions: post "/api/v1/sessions", Operators, body(Restore, BACKUP_PART_BYTES_MAX)
         => 200 Items<RestoreOutcome>: "The result of every line is `restored`, `known`, `full` or `newer`.",
         422 Items<RestoreOutcome>: "At least one line is invalid.",

@@ -2,6 +2,7 @@
 
 mod access;
 mod archive;
+mod changes;
 mod directory;
 pub(super) mod exact;
 pub(super) mod expiry;
@@ -11,6 +12,7 @@ mod old_files;
 mod once;
 pub(super) mod opening;
 pub(super) mod readers;
+pub(super) mod record;
 pub(super) mod restore;
 pub(super) mod retained;
 pub(super) mod scope;

@@ -25,6 +25,8 @@ pub(super) struct BackupLines {
     progress: ReadProgress,
     /// Number of lines that `next_line` may still return.
     left: u64,
+    /// Number of lines that `next_line` has returned. Blank lines and line endings do not change it.
+    pub(super) count: u64,
 }
 
 /// A line without its line ending.
@@ -54,6 +56,7 @@ impl BackupLines {
             waiting: VecDeque::new(),
             progress: ReadProgress::new(bytes),
             left: u64::MAX,
+            count: 0,
         }
     }
 
@@ -88,6 +91,7 @@ impl BackupLines {
                 }
             }
         }
+        self.count += 1;
         Ok(self.waiting.pop_front())
     }
 

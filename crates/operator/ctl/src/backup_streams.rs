@@ -3,13 +3,16 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use api::{RestoreStream, SavedStream, SavedStreamMessage, StreamMessagesQuery, StreamRestored, routes};
+use api::{
+    Call, RestoreStream, SavedStream, SavedStreamMessage, StreamMessagesQuery, StreamRestored, routes,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::plain;
 
 use super::backup::expiry;
 use super::backup::readers::Places;
+use super::backup::record::LineRecord;
 use super::backup::scope::Scope;
 use super::backup_lines::BackupLine;
 use super::backup_output::BackupOutput;
@@ -160,6 +163,9 @@ pub(super) struct StreamRestore<'a> {
     /// The stream of the latest lines, with its unsent messages.
     current: Option<(RestoreStream, State)>,
     unsent_bytes: usize,
+    record: LineRecord,
+    /// The number of the latest line.
+    number: u64,
     /// The places of the messages so far, by the name of their stream.
     places: HashMap<String, Places>,
     pub(super) read: StreamCount,
@@ -167,10 +173,12 @@ pub(super) struct StreamRestore<'a> {
 }
 
 impl<'a> StreamRestore<'a> {
-    pub(super) fn new(ctl: &'a Ctl<'a>, backup: String) -> Self {
+    pub(super) fn new(ctl: &'a Ctl<'a>, backup: String, record: LineRecord) -> Self {
         Self {
             ctl,
             backup,
+            record,
+            number: 0,
             current: None,
             unsent_bytes: 0,
             places: HashMap::new(),
@@ -179,10 +187,12 @@ impl<'a> StreamRestore<'a> {
         }
     }
 
-    pub(super) fn add(&mut self, line: &BackupLine, pace: &mut Pace) -> anyhow::Result<()> {
+    pub(super) fn add(&mut self, line: &BackupLine, number: u64, pace: &mut Pace) -> anyhow::Result<()> {
         match line.parse()? {
             StreamLine::Stream(stream) => {
                 self.end_stream(pace)?;
+                self.number = number;
+                self.record.advance(number - 1, false);
                 self.read.streams += 1;
                 self.places
                     .insert(stream.name.clone(), Places::Appended(BTreeMap::new()));
@@ -200,6 +210,7 @@ impl<'a> StreamRestore<'a> {
                 let Some((request, _)) = &mut self.current else {
                     return Err(line.wrong("a `stream_message` has to follow its `stream`"));
                 };
+                self.number = number;
                 self.read.messages += 1;
                 // A dead letter stays until an operator has dealt with it.
                 if message.expires_in_s == Some(0) && message.dead_letter.is_none() {
@@ -256,7 +267,11 @@ impl<'a> StreamRestore<'a> {
         let mut restored = 0;
         if *state == State::Restoring {
             pace.wait(request.items.len());
-            let answer = post(self.ctl, request)?;
+            self.record.advance(self.number, true);
+            let call = self
+                .record
+                .mark(routes::restore_stream(&*request), vec![self.number]);
+            let answer = post(self.ctl, &request.stream.name, call)?;
             let (next_state, places) = match &answer {
                 None => (State::Failed, Some(Places::Unknown)),
                 Some(answer) if answer.is_newer => (State::Newer, Some(Places::Unchanged)),
@@ -282,9 +297,9 @@ impl<'a> StreamRestore<'a> {
 }
 
 /// Sends one request. `None`: it has failed, and the restore goes on with the next stream.
-fn post(ctl: &Ctl<'_>, request: &RestoreStream) -> anyhow::Result<Option<StreamRestored>> {
-    let name = plain(&request.stream.name);
-    let body = match ctl.send(routes::restore_stream(request)) {
+fn post(ctl: &Ctl<'_>, name: &str, call: Call<StreamRestored>) -> anyhow::Result<Option<StreamRestored>> {
+    let name = plain(name);
+    let body = match ctl.send(call) {
         Err(error) if status_of(&error).is_some_and(|status| !matches!(status, 401 | 403)) => {
             eprintln!(
                 "flotilla: {name}: not restored completely: {}",

@@ -34,6 +34,7 @@ pub struct Request<'a> {
     pub(crate) token: Option<&'a str>,
     /// A JSON document.
     pub(crate) body: Option<&'a str>,
+    pub(crate) headers: &'a [(&'static str, String)],
 }
 
 /// The response to a request.
@@ -56,6 +57,7 @@ impl<'a> Request<'a> {
             path,
             token: None,
             body: None,
+            headers: &[],
         }
     }
 
@@ -68,6 +70,9 @@ impl<'a> Request<'a> {
             .uri(format!("http://{host}{prefix}{}", self.path))
             .header("host", host)
             .header("connection", "close");
+        for (name, value) in self.headers {
+            request = request.header(*name, value);
+        }
         if let Some(token) = self.token {
             ensure!(
                 token.bytes().all(|byte| byte.is_ascii_graphic()),

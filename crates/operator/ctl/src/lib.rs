@@ -226,6 +226,7 @@ impl<'a> Ctl<'a> {
         let request = |path| Request {
             method: &call.method,
             body: body.as_deref(),
+            headers: &call.headers,
             ..Request::get(&self.endpoint, path)
         };
         let hex_target = call.hex_target();

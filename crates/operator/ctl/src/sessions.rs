@@ -16,6 +16,7 @@ use terminal::plain;
 
 use super::Ctl;
 use super::arguments::{ClientFlags, Noun, SessionsCommand};
+use super::backup::record::LineRecord;
 use super::backup::restore::RestoreFlags;
 use super::backup::scope::Scope;
 use super::backup::{self, Part, expiry};
@@ -66,9 +67,19 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
         SessionsCommand::Restore { rate, progress, file } => {
             let mut lines = BackupLines::open(file.as_deref())?;
             let earlier = Earlier::new(file.as_deref())?;
-            let is_closed = ctl.ask(routes::cluster())?.awaits_restore;
+            let status = ctl.ask(routes::cluster())?;
             let progress = Progress::new(progress.progress);
-            restore(ctl, *rate, is_closed, &mut lines, earlier, progress)?.print(ctl)
+            // The file may have been edited, so the number of a line does not identify it.
+            restore(
+                ctl,
+                *rate,
+                &status,
+                LineRecord::default(),
+                &mut lines,
+                earlier,
+                progress,
+            )?
+            .print(ctl)
         }
     }
 }

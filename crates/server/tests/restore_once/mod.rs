@@ -52,7 +52,7 @@ fn restore_runs_once_for_each_name_and_cluster() {
         (second, "a/1", "saved"),
     ] {
         ctl(admin, "publish door live --retain --qos 1");
-        ctl(admin, &format!("restore backup --once={name}"));
+        ctl(admin, &format!("restore backup --overwrite --once={name}"));
         let retained = ctl(admin, "retained show door");
         assert!(retained.contains(expected), "{name}: {retained}");
     }

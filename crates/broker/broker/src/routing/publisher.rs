@@ -317,6 +317,7 @@ impl<T: Copy + Send + 'static> Publisher<T> {
         let stored = to_stored(&pending.message, &self.client);
         let shard = dispatcher.cluster.shards().shard_of_topic(&stored.topic);
         let command = Command::SetTimer(proto::SetTimer {
+            line: None,
             publication: Some(stored),
             source_shard: pending.source.map(|source| source.shard.into()),
             source_number: pending

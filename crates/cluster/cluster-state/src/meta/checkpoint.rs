@@ -16,6 +16,7 @@ use super::shares::{Key, VersionedMember};
 use super::streams::STREAM;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of, named};
 use crate::placement::digest_of;
+use crate::restored_lines::RestoredLines;
 
 const CLUSTER: u8 = b'c';
 const MEMBER: u8 = b'n';
@@ -155,6 +156,7 @@ impl MetaState {
             patterns: self.patterns.all().iter().map(Pattern::encode).collect(),
             eras: self.eras.clone(),
             continuity: (self.continuity != Continuity::default()).then(|| self.continuity.clone()),
+            restored: self.restored.encode(),
         }
         .encode_to_vec()
     }
@@ -172,6 +174,7 @@ impl MetaState {
         self.patterns = Arc::new(Patterns::new(patterns));
         self.eras = record.eras;
         self.continuity = record.continuity.unwrap_or_default();
+        self.restored = RestoredLines::decode(&record.restored);
         Ok(record.routes_generation)
     }
 

@@ -2,11 +2,13 @@
 //! ids that outlast a disaster, and the last backup.
 //!
 //! A cluster that waits for a restore is *closed*. It opens once: as the *replacement* of the
-//! original, whose names at other systems it takes, or as a *copy* with names of its own.
+//! original, whose names at other systems it takes, or as a *copy* with names of its own. A
+//! copy's integrations would repeat the original's work at the same targets, so they are paused.
 
-use cluster_proto::{Continuity, LastBackup, NoteOriginal, OpenCluster};
+use cluster_proto::{Continuity, LastBackup, NoteOriginal, OpenCluster, SavedLine};
 
-use super::MetaState;
+use super::{MetaEffect, MetaState};
+use crate::protocol::HARMLESS_RESTORES;
 
 /// The age from which a backup is overdue, unless an operator has chosen one. It suits daily backups.
 const BACKUP_AGE_MAX_S: u64 = 26 * 3600;
@@ -33,6 +35,26 @@ impl MetaState {
         &self.continuity.name_id
     }
 
+    /// Whether the users, rules, bans or stream messages of this line of a backup were restored.
+    pub fn has_restored(&self, line: &SavedLine) -> bool {
+        self.restored.has(line)
+    }
+
+    /// Applies a change, unless it is for a line of a backup that was restored before.
+    pub(super) fn restore_once(
+        &mut self,
+        line: Option<SavedLine>,
+        change: impl FnOnce(&mut Self) -> Result<(), &'static str>,
+    ) -> Result<(), &'static str> {
+        let Some(line) = line else { return change(self) };
+        if !self.restored.has(&line) {
+            change(self)?;
+            self.restored.add(&line);
+            self.dirty.cluster = true;
+        }
+        Ok(())
+    }
+
     pub(super) fn note_original(&mut self, command: NoteOriginal) -> Result<(), &'static str> {
         if !self.continuity.awaits_restore {
             return Err("the cluster is open, and keeps its names");
@@ -45,7 +67,11 @@ impl MetaState {
         self.note_backup(command.last_backup.unwrap_or_default())
     }
 
-    pub(super) fn open_cluster(&mut self, command: OpenCluster) -> Result<(), &'static str> {
+    pub(super) fn open_cluster(
+        &mut self,
+        command: OpenCluster,
+        effects: &mut Vec<MetaEffect>,
+    ) -> Result<(), &'static str> {
         let continuity = &mut self.continuity;
         if !continuity.awaits_restore {
             if continuity.will_wait_s == command.will_wait_s {
@@ -55,6 +81,11 @@ impl MetaState {
             return Err("the cluster is open already, and that cannot be changed");
         }
         if command.will_wait_s.is_none() {
+            // The data of another broker, or none at all, makes no copy.
+            if !continuity.name_id.is_empty() && self.protocol >= HARMLESS_RESTORES {
+                self.streams.pause_in_copy();
+                effects.push(MetaEffect::StreamsChanged);
+            }
             continuity.name_id.clear();
             continuity.last_backup = None;
         } else if continuity.name_id.is_empty() {

@@ -36,6 +36,7 @@ pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};
 
 use crate::ApplyContext;
 use crate::access::AccessState;
+use crate::restored_lines::RestoredLines;
 use routes::Routes;
 use shares::Shares;
 
@@ -114,6 +115,7 @@ pub struct MetaState {
     access: AccessState,
     eras: Vec<Era>,
     continuity: Continuity,
+    restored: RestoredLines,
     dirty: Dirty,
 }
 
@@ -152,8 +154,9 @@ impl MetaState {
             Some(Command::RaiseProtocol(raise)) => self.raise_protocol(&raise),
             Some(Command::BeginEra(era)) => self.begin_era(era),
             Some(Command::NoteOriginal(original)) => self.note_original(original),
-            Some(Command::OpenCluster(open)) => self.open_cluster(open),
+            Some(Command::OpenCluster(open)) => self.open_cluster(open, effects),
             Some(Command::NoteBackup(backup)) => self.note_backup(backup),
+            Some(Command::NoteRestored(line)) => self.restore_once(Some(line), |_| Ok(())),
             Some(Command::ChangeRoutes(change)) => self.change_routes(change, effects),
             Some(Command::AddPattern(pattern)) => self.add_pattern(pattern),
             Some(Command::RetirePattern(pattern)) => self.retire_pattern(&pattern),
@@ -166,8 +169,7 @@ impl MetaState {
             }
             Some(Command::ChangeStream(change)) => self.change_stream(change, effects),
             Some(Command::ChangeAccess(change)) => self
-                .access
-                .change(change)
+                .restore_once(change.line, |state| state.access.change(change))
                 .map(|()| effects.push(MetaEffect::AccessChanged)),
             None => Err("the command is empty"),
         };

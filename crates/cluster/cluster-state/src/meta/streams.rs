@@ -127,6 +127,18 @@ impl Catalog {
         self.streams.insert(stream.name.clone(), Arc::new(stream));
     }
 
+    /// Pauses the integrations that an operator has not paused.
+    pub(super) fn pause_in_copy(&mut self) {
+        let running = self.integrations().filter(|stream| !stream.is_paused);
+        for stream in Vec::from_iter(running.cloned()) {
+            self.set(Stream {
+                is_paused: true,
+                is_paused_in_copy: true,
+                ..Arc::unwrap_or_clone(stream)
+            });
+        }
+    }
+
     /// Prepares for a disaster recovery. Shards may have lost the end of their logs, so the
     /// positions that growths have recorded are no longer valid.
     pub(super) fn recover(&mut self) {
@@ -350,7 +362,10 @@ impl MetaState {
 fn changed(mut stream: Stream, change: ChangeIntegration, version: u64) -> Result<Stream, &'static str> {
     stream.integration().ok_or("it is not an integration")?;
     match change.field.ok_or("the command is empty")? {
-        Field::IsPaused(is_paused) => stream.is_paused = is_paused,
+        Field::IsPaused(is_paused) => {
+            stream.is_paused = is_paused;
+            stream.is_paused_in_copy = false;
+        }
         Field::IsKeyedByTopic(by_topic) => stream.is_keyed_by_topic = by_topic,
         Field::CopiedFilters(list) => stream.copied_filters = list.filters,
         Field::RemoteFilters(list) => stream.remote_filters = list.filters,

@@ -2,14 +2,15 @@
 //! A restore commits one `RestoreSession`, and then a `RestoreMessage` for each message.
 //!
 //! A restore never replaces a live session, and can be repeated after an interruption. A restored
-//! session carries the backup's id until a client connects, and takes restored messages only that
-//! long. A command either carries its message, or names an already stored one by its digest.
+//! session has the backup as its owner until a client connects. Only that long do its messages get
+//! their saved numbers; `once` adds later ones to the queue's end. A command either carries its
+//! message, or names an already stored one by its digest.
 
 use std::sync::Arc;
 
 use cluster_proto::{
     Ending, Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
-    Subscription, Tracking, Will, rejected::Reason, shard_response::Response,
+    StreamPosition, Subscription, Tracking, Will, rejected::Reason, shard_response::Response,
 };
 
 use super::answer::appended;
@@ -20,8 +21,11 @@ use super::growth::final_limits;
 use super::messages::{is_past, size_of};
 use super::queue::{DeliveryOptions, Queue};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
-use super::subscribe::parse_subscriptions;
-use super::{ApplyContext, DropReason, Effect, EndReason, MessageId, QueueItem, ShardState, answer, record};
+use super::subscribe::{ParsedSubscription, parse_subscriptions};
+use super::{
+    ApplyContext, DropReason, Effect, EndReason, MessageId, QueueItem, ShardState, answer, once, record,
+};
+use crate::protocol::HARMLESS_RESTORES;
 
 /// Highest sequence number that a restored session may start with. It is far above real ones, and
 /// leaves room for later messages.
@@ -47,7 +51,7 @@ pub struct SessionCopy {
     /// The messages that the session has missed since its last queued one.
     pub missed_at_end: u64,
     /// The positions of subscriptions that read a stream.
-    pub streams: Vec<cluster_proto::StreamPosition>,
+    pub streams: Vec<StreamPosition>,
     /// The retained will. The copy of a session that is not persistent has nothing else.
     pub will: Option<Will>,
 }
@@ -59,6 +63,19 @@ pub struct MessageCopy {
     pub item: QueueItem,
     /// The shared subscription that selected the session.
     pub share_filter: Option<String>,
+}
+
+/// A message of a backup on its way into a queue.
+struct SavedDelivery {
+    message: MessageId,
+    /// `None`: the shard has the message already.
+    publication: Option<Publication>,
+    size: u64,
+    expires_at_ms: u64,
+    /// A client has used the session, so the message goes to the end of the queue.
+    is_late: bool,
+    /// The queue has a delivery with its saved number.
+    is_queued: bool,
 }
 
 impl ShardState {
@@ -148,6 +165,9 @@ impl ShardState {
             if self.is_of_backup(id, *backup) {
                 return self.subscribed(context, id, &subscriptions, vec![true]);
             }
+            if self.may_merge(context, id, &command) {
+                return self.merge_session(context, id, command, subscriptions, effects);
+            }
             let expired = self.sessions.get(id);
             if command.is_dormant || expired.is_some_and(|session| session.is_alive(context.now_ms)) {
                 return answer::rejected(Reason::SessionExists);
@@ -175,6 +195,7 @@ impl ShardState {
         let session = StoredSession {
             owner: backup_owner(*backup, self.last_epoch),
             user: command.user.as_str().into(),
+            restored_backup: once::backup_of(context, &command),
             expiry_s: command.session_expiry_s,
             expires_at_ms,
             left_at_ms: self.leaving_time_ms(context.now_ms),
@@ -191,16 +212,28 @@ impl ShardState {
         let id = self.sessions.insert(client, session);
         self.totals.sessions += 1;
         self.sessions.session_changed(id);
-        for (parsed, filter, options) in &subscriptions {
-            self.add_subscription(context, id, parsed, filter, *options, effects);
-        }
-        if let Some((_, session)) = self.sessions.get_mut(id) {
-            session.set_positions(command.streams);
-        }
+        self.add_saved_subscriptions(context, id, &subscriptions, command.streams, effects);
         if let Some(will) = command.will {
             self.restore_will(id, *will);
         }
         self.subscribed(context, id, &subscriptions, vec![false])
+    }
+
+    pub(super) fn add_saved_subscriptions(
+        &mut self,
+        context: &ApplyContext,
+        id: SessionId,
+        subscriptions: &[ParsedSubscription],
+        positions: Vec<StreamPosition>,
+        effects: &mut Vec<Effect>,
+    ) {
+        for (parsed, filter, options) in subscriptions {
+            self.add_subscription(context, id, parsed, filter, *options, effects);
+        }
+        if let Some((_, session)) = self.sessions.get_mut(id) {
+            session.set_positions(positions);
+        }
+        self.sessions.queue_changed(id);
     }
 
     /// Stores the will of a dormant session. It gets a grace, so that it outlasts its session and
@@ -220,15 +253,15 @@ impl ShardState {
         mut command: RestoreMessage,
         effects: &mut Vec<Effect>,
     ) -> ShardResponse {
-        let tracking = command.tracking();
         let publication = command.publication.take().filter(record::is_storable);
         if publication.is_some() != command.digest.is_empty() || !matches!(command.qos, 1 | 2) {
             return answer::malformed();
         }
         let found = self.sessions.find(&command.client);
         let has_queue = |id: &SessionId| self.sessions.get(*id).is_some_and(|one| !one.is_only_will());
-        let found = found.filter(has_queue);
-        let Some(id) = found.filter(|id| self.is_of_backup(*id, command.backup)) else {
+        let takes_it =
+            |id: &SessionId| self.is_of_backup(*id, command.backup) || self.takes_late(*id, &command);
+        let Some(id) = found.filter(has_queue).filter(takes_it) else {
             return answer::rejected(Reason::NoSession);
         };
         let known = self.messages.digests.find(&command.digest);
@@ -237,29 +270,49 @@ impl ShardState {
             (None, Some(stored)) => (stored.size, stored.expires_at_ms),
             (None, None) => return answer::rejected(Reason::NoBody),
         };
-        let message = known.unwrap_or(context.message());
-        let is_queued = self.has_delivery(id, command.sequence);
-        let keeps_gaps = self.keeps_messages();
-        let missed = if keeps_gaps { command.missed } else { 0 };
+        let is_late = !self.is_of_backup(id, command.backup);
+        let is_queued = !is_late && self.has_delivery(id, command.sequence);
         match command.limits {
+            // The client has the message, and its present session awaits no PUBREL.
+            _ if is_late && command.received => return appended(0, 0),
             Some(_) if is_queued => return appended(0, 0),
-            Some(limits) => self.set_restore_limits(id, limits),
-            None => {}
+            Some(limits) if !is_late => self.set_restore_limits(id, limits),
+            _ => {}
         }
-        let Some((_, session)) = self.sessions.get_mut(id) else {
+        let saved = SavedDelivery {
+            message: known.unwrap_or(context.message()),
+            publication,
+            size,
+            expires_at_ms,
+            is_late,
+            is_queued,
+        };
+        self.queue_saved(context, id, command, saved, effects)
+    }
+
+    /// Queues a message of a backup, unless it has expired or finds no room.
+    fn queue_saved(
+        &mut self,
+        context: &ApplyContext,
+        id: SessionId,
+        mut command: RestoreMessage,
+        saved: SavedDelivery,
+        effects: &mut Vec<Effect>,
+    ) -> ShardResponse {
+        let keeps_gaps = self.keeps_messages() && !saved.is_late;
+        let missed = if keeps_gaps { command.missed } else { 0 };
+        let Some((client, session)) = self.sessions.get_mut(id) else {
             return answer::rejected(Reason::NoSession);
         };
         // After its PUBREC, only the PUBREL is left to send, so the expiry of the message no longer
         // matters.
-        let is_expired = is_past(expires_at_ms, context.now_ms) && !command.received;
+        let is_expired = is_past(saved.expires_at_ms, context.now_ms) && !command.received;
+        let limits = final_limits(session.limits, self.queue_room.as_ref());
         // An expired message behind a gap is queued too. It passes the gap on when it is dropped.
-        if (is_expired && missed == 0)
-            || !final_limits(session.limits, self.queue_room.as_ref()).has_room(&session.queue, 1, size)
-        {
-            if keeps_gaps && !is_queued {
-                session
-                    .queue
-                    .restore_gap(command.sequence, missed.saturating_add((!is_expired).into()));
+        if (is_expired && missed == 0) || !limits.has_room(&session.queue, 1, saved.size) {
+            if keeps_gaps && !saved.is_queued {
+                let missed = missed.saturating_add((!is_expired).into());
+                session.queue.restore_gap(command.sequence, missed);
                 self.sessions.queue_changed(id);
             }
             let outcome = if is_expired {
@@ -267,21 +320,29 @@ impl ShardState {
             } else {
                 ReceiptKind::QueueFull
             };
-            if tracking != Tracking::None && !command.received && !is_queued {
-                self.refer_to(message, publication, effects);
-                self.report(context, id, message, outcome, effects);
-                self.messages.release(message, effects);
+            // A lack of room is not the command's outcome: a repeated restore may still queue it.
+            let is_final = is_expired || context.protocol < HARMLESS_RESTORES;
+            if command.tracking() != Tracking::None && is_final && !command.received && !saved.is_queued {
+                self.refer_to(saved.message, saved.publication, effects);
+                self.report(context, id, saved.message, outcome, effects);
+                self.messages.release(saved.message, effects);
             }
             let dropped = u32::from(!is_expired);
             self.count_dropped(id, DropReason::QueueFull, dropped.into(), effects);
             return appended(0, dropped);
         }
-        if !insert_restored(&mut session.queue, &command, message, size, missed) {
+        if saved.is_late {
+            command.sequence = session.queue.reserve_sequence();
+        }
+        if !insert_restored(&mut session.queue, &command, saved.message, saved.size, missed) {
             return appended(0, 0);
         }
+        if session.connected {
+            effects.push(session.queue_grew(client));
+        }
         // An expired one schedules no search, which would drop it before its successor is restored.
-        self.note_queued(id, if is_expired { 0 } else { expires_at_ms }, size);
-        self.refer_to(message, publication, effects);
+        self.note_queued(id, if is_expired { 0 } else { saved.expires_at_ms }, saved.size);
+        self.refer_to(saved.message, saved.publication, effects);
         if !is_expired {
             self.report_if_away(context, id, command.sequence, effects);
         }
@@ -314,7 +375,7 @@ impl ShardState {
     }
 
     /// Whether this backup restored the session, and no client has connected to it since.
-    fn is_of_backup(&self, id: SessionId, backup: u64) -> bool {
+    pub(super) fn is_of_backup(&self, id: SessionId, backup: u64) -> bool {
         let session = self.sessions.get(id);
         session.is_some_and(|session| session.owner == backup_owner(backup, session.owner.epoch))
     }

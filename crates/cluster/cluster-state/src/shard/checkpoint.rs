@@ -31,6 +31,7 @@ use super::will::StoredWill;
 use crate::Fences;
 use crate::encoding::{Changes, DirtyPart, RestoreError, decode, fault, name_of};
 use crate::placement::digest_of;
+use crate::restored_lines::RestoredLines;
 
 impl ShardState {
     /// All changes since the last call. Writing them over the records of earlier calls gives the
@@ -102,7 +103,7 @@ impl ShardState {
         #[rustfmt::skip]
         let Self {
             applied, last_epoch, downtime_until_ms, sources, assignments, origins, receipt_turns, fences, bars,
-            downtime_ms, queue_room, arrivals,
+            downtime_ms, queue_room, arrivals, restored,
             // These have a `Kind` of their own.
             outbox, deferred, timers, partitions, announcements, sessions: _, messages: _, retained: _,
             // A restore rebuilds these.
@@ -124,6 +125,7 @@ impl ShardState {
             fences: fences.encode(),
             bars: bars.encode(),
             arrivals: arrivals.encode(),
+            restored: restored.encode(),
             unannounced_at: announcements.withdrawn_at(),
             streams_version: partitions.version,
             receipts: deferred.next_number() - 1,
@@ -235,6 +237,7 @@ impl RecordsByKind {
             fences: Fences::restore(&shard.fences),
             bars: Bars::restore(shard.bars),
             arrivals: Arrivals::restore(&shard.arrivals),
+            restored: RestoredLines::decode(&shard.restored),
             announcements: Announcements::restore(shard.unannounced_at),
             partitions: Partitions::restore(shard.streams_version, partitions, &mut messages)?,
             messages,
@@ -295,6 +298,7 @@ impl ShardState {
             connected: record.connected,
             user: record.user.into(),
             has_password: record.has_password,
+            restored_backup: record.restored_backup,
             expiry_s: record.session_expiry_s,
             is_expiry_capped: record.is_expiry_capped,
             expires_at_ms: record.expires_at_ms,

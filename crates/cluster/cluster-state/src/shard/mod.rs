@@ -33,6 +33,7 @@ mod grace;
 mod growth;
 mod inbound;
 mod messages;
+mod once;
 mod origins;
 mod outbox;
 mod partition;
@@ -69,6 +70,7 @@ use cluster_proto::{
 use mqtt_topic::FilterTree;
 
 use crate::Fences;
+use crate::restored_lines::RestoredLines;
 
 pub use absence::{FORGOTTEN_AFTER_MS, ForgottenSession};
 pub use arrivals::is_later;
@@ -171,6 +173,7 @@ pub struct ShardState {
     fences: Fences,
     /// Cancelled commands that may be repeated.
     bars: Bars,
+    restored: RestoredLines,
     announcements: Announcements,
     /// Connected sessions by node, incarnation and client id.
     owners: BTreeSet<(u64, u64, Arc<str>)>,
@@ -223,7 +226,10 @@ impl ShardState {
                     _ => (false, false),
                 };
                 let response = if fence.is_none_or(|fence| self.fences.accept(&fence)) {
-                    self.apply_new(context, command, effects)
+                    match self.saved_line_of(&command) {
+                        Some(line) => self.restore_once(context, &line, command, effects),
+                        None => self.apply_new(context, command, effects),
+                    }
                 } else {
                     answer::rejected(Reason::Fenced)
                 };

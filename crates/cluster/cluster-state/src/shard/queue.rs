@@ -213,6 +213,12 @@ impl Queue {
         self.bytes += size;
     }
 
+    /// Takes the next sequence number, for `insert_restored`.
+    pub(crate) fn reserve_sequence(&mut self) -> u64 {
+        self.next_sequence += 1;
+        self.next_sequence - 1
+    }
+
     /// Adds a delivery from a backup under its original number, which must be below the next one.
     /// Returns false if the number is higher or in use.
     pub(crate) fn insert_restored(

@@ -101,6 +101,9 @@ pub(crate) struct StoredSession {
     pub(crate) user: Box<str>,
     /// Whether the user has logged in with a password, if that is known.
     pub(crate) has_password: Option<bool>,
+    /// The backup whose queue it has got, or 0. Two backups may have the same messages, so it takes
+    /// no second one.
+    pub(crate) restored_backup: u64,
     pub(crate) expiry_s: u32,
     /// Whether `expiry_s` was the server's limit, which may have been raised since.
     pub(crate) is_expiry_capped: bool,
@@ -230,6 +233,7 @@ impl StoredSession {
             connected: self.connected,
             user: self.user.to_string(),
             has_password: self.has_password,
+            restored_backup: self.restored_backup,
             session_expiry_s: self.expiry_s,
             is_expiry_capped: self.is_expiry_capped,
             expires_at_ms: self.expires_at_ms,

@@ -103,6 +103,7 @@ impl ShardState {
             existed,
             unannounced: unannounced.map(ToString::to_string).collect(),
             index: context.index,
+            needs_reconnect: false,
         }))
     }
 

@@ -129,6 +129,16 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "copy_paused",
+        alert: "FlotillaCopyPaused",
+        metric: "flotilla_integrations_paused_in_copy",
+        subject: Subject::Cluster,
+        title: "This copy has {value} paused integrations",
+        text: "They would reach the original's targets. Check each target, and run `flotilla ctl \
+               integrations resume NAME`. With `pause` instead, it stays paused without this alarm.",
+        ..POSITIVE
+    },
+    Rule {
         name: "backup_overdue",
         alert: "FlotillaBackupOverdue",
         metric: "flotilla_backup_overdue_seconds",

@@ -56,6 +56,10 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
         cluster_id: status.cluster_id,
         name_id: cluster.name_id(),
         awaits_restore: cluster.awaits_restore(),
+        restored_backup: cluster
+            .ops()
+            .restored_backup()
+            .map(|backup| format!("{backup:016x}")),
         backup_age_s: cluster.ops().backup_age_s(),
         node: this.name(),
         ready,

@@ -15,7 +15,7 @@ use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::mpsc;
 use tracing::info;
 
-use super::saved::{decode_content, properties_text};
+use super::saved::{Lines, decode_content, properties_text};
 use super::tree::nothing_matches;
 use super::warned::Warned;
 use crate::access::{AccessWatch, Granted};
@@ -121,7 +121,7 @@ pub(crate) async fn delete_retained(
         topic,
         ..Message::default()
     };
-    let outcomes = retain_and_audit(&operator, vec![nothing], false).await?;
+    let outcomes = retain_and_audit(&operator, vec![nothing], false, &[]).await?;
     match outcomes.into_iter().next() {
         Some(operator::Outcome::Done(_)) => Ok(Warned(Vec::new(), NoContent)),
         Some(
@@ -231,6 +231,7 @@ pub(crate) async fn retain(
     scope: Scope,
     this: ThisNode,
     Query(RetainQuery { only_missing }): Query<RetainQuery>,
+    Lines(lines): Lines,
     Json(messages): Json<Messages>,
 ) -> Result<OutcomeResponse, AdminError> {
     let messages = checked(messages)?;
@@ -247,7 +248,7 @@ pub(crate) async fn retain(
     }
     let operator = this.ready()?;
     let topics = topics_of(&messages);
-    let outcomes = retain_and_audit(&operator, messages, only_missing).await?;
+    let outcomes = retain_and_audit(&operator, messages, only_missing, &lines).await?;
     let outcomes = topics
         .into_iter()
         .zip(outcomes)
@@ -260,12 +261,15 @@ async fn retain_and_audit(
     operator: &Operator,
     messages: Vec<Message>,
     only_missing: bool,
+    lines: &[cluster::proto::SavedLine],
 ) -> Result<Vec<operator::Outcome>, AdminError> {
     let deletions: Vec<Option<String>> = messages
         .iter()
         .map(|message| message.payload.is_empty().then(|| message.topic.clone()))
         .collect();
-    let outcomes = operator.retain(new_messages(messages)?, only_missing).await;
+    let outcomes = operator
+        .retain(new_messages(messages)?, only_missing, lines)
+        .await;
     let mut topics: Vec<String> = Vec::new();
     for (topic, outcome) in deletions.into_iter().zip(&outcomes) {
         if matches!(outcome, operator::Outcome::Done(_)) {

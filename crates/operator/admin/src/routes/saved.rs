@@ -1,10 +1,46 @@
 //! Values that the backups of sessions and of streams write and read in the same way.
 
 use api::encoding::{Encoding, decode, to_base64};
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
 use bytes::Bytes;
-use cluster::proto::Publication;
+use cluster::proto::{Publication, SavedLine};
+use cluster::protocol::HARMLESS_RESTORES;
 
 use crate::error::AdminError;
+use crate::node::{NodeCell, ThisNode};
+use crate::scope::Scope;
+
+/// Extractor for the lines of a backup that a request restores, one for each of its items. Empty if
+/// the request names none, or the cluster cannot record them before its upgrade ends.
+pub(crate) struct Lines(pub(crate) Vec<SavedLine>);
+
+impl FromRequestParts<NodeCell> for Lines {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
+        let Some(header) = parts.headers.get(api::SAVED_LINES_HEADER) else {
+            return Ok(Self(Vec::new()));
+        };
+        let mut lines: api::SavedLines = serde_json::from_slice(header.as_bytes())
+            .map_err(|error| AdminError::Invalid(format!("{}: {error}", api::SAVED_LINES_HEADER)))?;
+        let Ok(scope) = Scope::from_request_parts(parts, cell).await;
+        scope.forbid(true, "restore a backup")?;
+        let this = ThisNode::from_request_parts(parts, cell).await?;
+        if this.ready()?.cluster().protocol() < HARMLESS_RESTORES {
+            lines.numbers.clear();
+        }
+        let backup = parse_backup_id(&lines.backup)?;
+        let line = |number: &u64| SavedLine {
+            backup,
+            number: *number,
+            done_from: lines.done.start,
+            done_until: lines.done.end,
+            is_foreign: lines.is_foreign,
+        };
+        Ok(Self(lines.numbers.iter().map(line).collect()))
+    }
+}
 
 pub(super) fn parse_backup_id(text: &str) -> Result<u64, AdminError> {
     let backup = u64::from_str_radix(text, 16).ok().filter(|backup| *backup != 0);

@@ -10,13 +10,13 @@ use api::{
 use axum::Extension;
 use broker::operator::Restored;
 use cluster::proto::{
-    Author, Publication, RestoreMessage, RestoreSession, SessionPart, SessionPlace, StreamPosition,
-    Subscription, Will, session_part::Part,
+    Author, Publication, RestoreMessage, RestoreSession, SavedLine, SessionPart, SessionPlace,
+    StreamPosition, Subscription, Will, session_part::Part,
 };
 use cluster::{Date, ShardId};
 use prost::Message;
 
-use super::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
+use super::saved::{Lines, decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
 use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{BatchReply, Json, Query, Reply, batch_status, check_count};
@@ -72,22 +72,28 @@ pub(crate) async fn save_sessions(
 
 pub(crate) async fn restore_sessions(
     this: ThisNode,
+    Lines(lines): Lines,
     Json(restore): Json<Restore>,
 ) -> BatchReply<RestoreOutcome> {
     check_count(restore.items.len(), "lines")?;
-    let items = restore_lines(&this, restore).await?;
+    let items = restore_lines(&this, restore, &lines).await?;
     // Sessions that exist already do not count as failures.
     let any = |wanted| items.iter().any(|item| item.outcome == wanted);
     let status = batch_status(any(RestoreResult::Failed), any(RestoreResult::Refused));
     Ok((status, Json(Items { items })))
 }
 
-async fn restore_lines(this: &Node, restore: Restore) -> Result<Vec<RestoreOutcome>, AdminError> {
+async fn restore_lines(
+    this: &Node,
+    restore: Restore,
+    lines: &[SavedLine],
+) -> Result<Vec<RestoreOutcome>, AdminError> {
     let operator = this.ready()?;
     let backup = parse_backup_id(&restore.backup)?;
     let now_ms = operator.now_ms();
     let names: Vec<_> = restore.items.iter().map(name_of).collect();
-    let parts = restore.items.into_iter().map(|line| part_of(line, now_ms));
+    let items = restore.items.into_iter().enumerate();
+    let parts = items.map(|(index, item)| part_of(item, lines.get(index).copied(), now_ms));
     let mut parts = parts
         .collect::<Result<Vec<_>, _>>()
         .map_err(AdminError::Invalid)?;
@@ -179,8 +185,8 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
     }
 }
 
-fn part_of(line: SessionLine, now_ms: u64) -> Result<SessionPart, String> {
-    let part = match line {
+fn part_of(item: SessionLine, line: Option<SavedLine>, now_ms: u64) -> Result<SessionPart, String> {
+    let part = match item {
         SessionLine::Session(session) => Part::Session(RestoreSession {
             will: session
                 .will
@@ -195,14 +201,15 @@ fn part_of(line: SessionLine, now_ms: u64) -> Result<SessionPart, String> {
             next_sequence: session.next_sequence,
             sent_before: session.sent_before,
             missed_at_end: session.missed_at_end.unwrap_or(0),
+            line,
             ..RestoreSession::default()
         }),
-        SessionLine::Message(message) => Part::Message(message_of(message, now_ms)?),
+        SessionLine::Message(message) => Part::Message(message_of(message, line, now_ms)?),
     };
     Ok(SessionPart { part: Some(part) })
 }
 
-fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, String> {
+fn message_of(message: SavedMessage, line: Option<SavedLine>, now_ms: u64) -> Result<RestoreMessage, String> {
     let content = decode_content(&message.payload, message.encoding, message.properties.as_deref());
     let (payload, properties) =
         content.map_err(|reason| format!("`{}`, {}: {reason}", message.client_id, message.sequence))?;
@@ -226,6 +233,7 @@ fn message_of(message: SavedMessage, now_ms: u64) -> Result<RestoreMessage, Stri
         share_filter: message.share.unwrap_or_default(),
         received: message.received,
         missed: message.missed.unwrap_or(0),
+        line,
         ..RestoreMessage::default()
     })
 }
@@ -412,11 +420,12 @@ mod tests {
             received: true,
             missed: 2,
             backup: 0,
+            line: None,
         });
         for part in [session, message] {
             let text = serde_json::to_string(&line_of(part.clone(), 1000)).unwrap();
             let line = serde_json::from_str(&text).unwrap();
-            assert_eq!(part_of(line, 1000).unwrap().part, Some(part), "{text}");
+            assert_eq!(part_of(line, None, 1000).unwrap().part, Some(part), "{text}");
         }
     }
 }

@@ -11,6 +11,7 @@ use axum::response::{ErrorResponse, NoContent, Response};
 use bytes::Bytes;
 
 use super::access_lists::Lists;
+use super::saved::Lines;
 use super::warned::Warned;
 use crate::audit::Published;
 use crate::error::AdminError;
@@ -77,6 +78,7 @@ arguments! {
     for<T> (Extension<T>) => Rest;
     for<T> (ConnectInfo<T>) => Rest;
     (Result<Bytes, BytesRejection>) => Rest;
+    (Lines) => Rest;
     (Lists) => Rest;
     (Scope) => Rest;
     (ThisNode) => Rest;

@@ -14,7 +14,7 @@ use hex::FromHex;
 use tracing::info;
 
 use super::messages::{SHOWN_BYTES, check_filter};
-use super::saved::{decode_content, properties_text};
+use super::saved::{Lines, decode_content, properties_text};
 use super::sessions::result_of;
 use crate::access::Granted;
 use crate::error::AdminError;
@@ -145,12 +145,13 @@ pub(crate) async fn save_timers(
 
 pub(crate) async fn restore_timers(
     this: ThisNode,
+    Lines(lines): Lines,
     Json(part): Json<Items<SavedTimer>>,
 ) -> BatchReply<RestoredTimer> {
     check_count(part.items.len(), "timers")?;
     let ids: Vec<_> = part.items.iter().map(|timer| timer.id.clone()).collect();
     let messages = part.items.into_iter().map(message_of).collect::<Result<_, _>>()?;
-    let outcomes = this.ready()?.restore_timers(messages).await;
+    let outcomes = this.ready()?.restore_timers(messages, &lines).await;
     let results = ids.into_iter().zip(outcomes.into_iter().map(result_of));
     let items: Vec<_> = results
         .map(|(id, (outcome, reason))| RestoredTimer { id, outcome, reason })

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::Outcome;
 use super::exact::{Removals, guards_tenant};
+use super::record::LineRecord;
 use super::scope::Scope;
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
@@ -33,7 +34,7 @@ struct SavedLogin {
     login_required: bool,
 }
 
-fn rules(ctl: &Ctl<'_>) -> anyhow::Result<Option<Vec<String>>> {
+pub(super) fn rules(ctl: &Ctl<'_>) -> anyhow::Result<Option<Vec<String>>> {
     let view = ctl.ask(routes::rules())?;
     Ok(view.enabled.then_some(view.items))
 }
@@ -102,10 +103,14 @@ pub(super) fn surplus_rules(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::R
     Ok(present)
 }
 
+/// Restores the rules, unless the cluster has some and `keeps_own` is set.
+///
 /// A backup without rules leaves the cluster's rules, since removing them would allow everything.
 pub(super) fn restore_rules(
     ctl: &Ctl<'_>,
     is_exact: bool,
+    keeps_own: bool,
+    record: &LineRecord,
     lines: &mut BackupLines,
 ) -> anyhow::Result<Outcome> {
     let saved = saved_rules(lines)?;
@@ -113,12 +118,15 @@ pub(super) fn restore_rules(
     let are_equal = saved.rules.is_some() || present.is_none();
     let text = match (&saved.rules, present) {
         (None, Some(_)) => "the backup has no rules: those of the cluster stay\n".to_owned(),
+        (Some(_), Some(own)) if keeps_own => format!("unchanged: {}\n", describe(Some(&own))),
         (Some(items), present) if present.as_ref() != Some(items) => {
-            ctl.send(routes::set_rules(&NewRules {
+            let call = routes::set_rules(&NewRules {
                 items: items.clone(),
                 revision: None,
-            }))?;
-            format!("restored: {}\n", describe(Some(items)))
+            });
+            ctl.send(record.mark(call, vec![lines.count]))?;
+            // An earlier restore may have set them, and an operator removed them since.
+            format!("restored: {}\n", describe(rules(ctl)?.as_ref()))
         }
         (same, _) => format!("unchanged: {}\n", describe(same.as_ref())),
     };
@@ -130,11 +138,14 @@ pub(super) fn restore_rules(
     })
 }
 
-/// Adds users or bans. With `exact`, saved bans also replace longer ones, and the surplus is removed.
+/// Adds users or bans, except the users with the names in `kept`. With `exact`, saved bans also
+/// replace longer ones, and the surplus is removed.
 pub(super) fn restore_list(
     ctl: &Ctl<'_>,
     list: List,
     exact: Option<&Removals>,
+    kept: &HashSet<String>,
+    record: &LineRecord,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
@@ -147,19 +158,21 @@ pub(super) fn restore_list(
     }
     let mut count = 0;
     loop {
-        let batch = lines.next_batch(|count, bytes| count >= BATCH || bytes >= BATCH_BYTES)?;
+        let mut batch = lines.next_batch(|count, bytes| count >= BATCH || bytes >= BATCH_BYTES)?;
         if batch.is_empty() {
             break;
         }
+        batch.retain(|entry| entry["name"].as_str().is_none_or(|name| !kept.contains(name)));
         let replaces = |entry: &Value| exact.is_some() && list == List::Bans && !guards_tenant(entry);
         for entries in batch.chunk_by(|one, other| replaces(one) == replaces(other)) {
             let query = ImportQuery {
                 replace: replaces(&entries[0]),
                 ..ImportQuery::default()
             };
-            ctl.send(routes::import_list(list, &query, entries))?;
+            // Each restore of a file has the same batches, so one line stands for all.
+            let call = record.mark(routes::import_list(list, &query, entries), vec![lines.count]);
+            count += ctl.ask(call)?.imported;
         }
-        count += batch.len();
         progress.update(|| format!("restoring {name}: {count}"));
     }
     let mut text = format!("restored: {count} {name}\n");

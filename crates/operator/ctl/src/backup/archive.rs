@@ -301,10 +301,13 @@ impl Archive {
         self.head["tenant"].is_null() && self.head["only"].is_null()
     }
 
-    /// Whether it is of this cluster, or of one that this cluster was recovered from.
-    pub(super) fn is_of(&self, cluster_id: &str) -> bool {
+    /// Whether it is of this cluster, or of one that this cluster was recovered from or has replaced.
+    /// The backup that a replacement was made from is not: its restore may be repeated.
+    pub(super) fn is_of(&self, cluster: &ClusterStatus) -> bool {
         let saved = self.head["cluster_id"].as_str().unwrap_or_default();
-        !cluster_id.is_empty() && lineage(cluster_id) == lineage(saved)
+        let is_replaced = self.head["name_id"] == cluster.name_id.as_str()
+            && self.head["backup"].as_str() != cluster.restored_backup.as_deref();
+        !cluster.cluster_id.is_empty() && (is_replaced || lineage(&cluster.cluster_id) == lineage(saved))
     }
 
     /// The id that a replacement of the saved cluster takes its names from.

@@ -172,7 +172,7 @@ fn text(entry: &Value, key: &str) -> String {
     entry[key].as_str().unwrap_or_default().to_owned()
 }
 
-fn for_each_line(lines: &mut BackupLines, mut visit: impl FnMut(&Value)) -> anyhow::Result<()> {
+pub(super) fn for_each_line(lines: &mut BackupLines, mut visit: impl FnMut(&Value)) -> anyhow::Result<()> {
     while let Some(line) = lines.next_line()? {
         visit(&line.parse()?);
     }
@@ -180,19 +180,29 @@ fn for_each_line(lines: &mut BackupLines, mut visit: impl FnMut(&Value)) -> anyh
 }
 
 /// Visits the cluster's users or bans in a scope.
-fn for_each_entry(
+pub(super) fn for_each_entry(
     ctl: &Ctl<'_>,
     list: List,
     scope: &Scope,
     mut visit: impl FnMut(&Value),
 ) -> anyhow::Result<()> {
+    let fetch = |after: String| transfer::fetch_page(ctl, list, &after);
+    for_each_item(fetch, |entry| {
+        if scope.has_entry(entry) {
+            visit(entry);
+        }
+    })
+}
+
+/// Visits the items of all pages of a list. `fetch` returns the page after a cursor.
+pub(super) fn for_each_item(
+    fetch: impl Fn(String) -> anyhow::Result<Value>,
+    mut visit: impl FnMut(&Value),
+) -> anyhow::Result<()> {
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let page = transfer::fetch_page(ctl, list, &after)?;
-        items(&page)
-            .iter()
-            .filter(|entry| scope.has_entry(entry))
-            .for_each(&mut visit);
+        let page = fetch(after)?;
+        items(&page).iter().for_each(&mut visit);
         next = page["next"].as_str().map(str::to_owned);
     }
     Ok(())

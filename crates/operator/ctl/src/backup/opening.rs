@@ -17,8 +17,8 @@ pub(crate) struct OpeningFlags {
     /// Rehearse: leave the cluster closed. Refused unless it was started with --await-restore.
     #[arg(long, conflicts_with_all = ["copy", "will_wait"])]
     keep_closed: bool,
-    /// Open a waiting cluster as a copy, with names of its own in Kafka and at bridged brokers.
-    /// Default: it replaces the original.
+    /// Open a waiting cluster as a copy: with paused integrations, and names of its own in Kafka and at
+    /// bridged brokers. Default: it replaces the original.
     #[arg(long, conflicts_with = "will_wait")]
     copy: bool,
     /// Time after which a replacement publishes the retained wills of clients that have not returned.
@@ -101,6 +101,9 @@ fn open(
     if replace {
         Ok(("replacement", "the cluster is open, and replaces the original\n"))
     } else {
-        Ok(("copy", "the cluster is open, with names of its own\n"))
+        Ok((
+            "copy",
+            "the cluster is open, with names of its own. Integrations of a copy are paused\n",
+        ))
     }
 }

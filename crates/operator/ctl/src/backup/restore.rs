@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use api::{Call, ClusterStatus, List, routes};
+use anyhow::{Context, bail, ensure};
+use api::{Call, ClusterStatus, List, SavedLines, routes};
 use clap::Args;
 use serde_json::json;
 
 use super::archive::{Archive, Part, Section};
+use super::changes::Changes;
 use super::exact::Removals;
 use super::opening::{self, OpeningFlags};
+use super::record::LineRecord;
 use super::retained::Selection;
 use super::{Outcome, access, directory, named, offsets, once, retained, timers};
 use crate::arguments::{ProgressFlag, duration};
@@ -36,6 +38,14 @@ pub(crate) struct RestoreFlags {
     /// stay.
     #[arg(long)]
     pub(crate) exact: bool,
+    /// Replace the cluster's retained messages, passwords and rules by the saved ones. A full backup of
+    /// this same cluster needs it, since it also brings back users and sessions that were removed.
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// Also restore what this cluster has restored from this backup before. Its messages may arrive
+    /// twice.
+    #[arg(long)]
+    pub(crate) again: bool,
     /// Move consumers back to the saved offsets in Kafka. They repeat records instead of losing them.
     #[arg(long)]
     pub(crate) rewind_kafka: bool,
@@ -77,6 +87,12 @@ impl RestoreFlags {
 
     fn wants(&self, part: Part) -> bool {
         self.only.is_empty() || self.only.contains(&part) || part == Part::Offsets && self.rewind_kafka
+    }
+
+    /// Whether the operator has ordered that a part replaces what the cluster has.
+    fn overwrites(&self, part: Part) -> bool {
+        let is_access = matches!(part, Part::Users | Part::Rules | Part::Bans);
+        self.overwrite || !self.only.is_empty() || self.exact && is_access
     }
 
     /// Whether the saved offsets replace those that the groups have in Kafka.
@@ -137,28 +153,27 @@ pub(super) fn restore_archive(
     if flags.dry_run {
         return Ok(all);
     }
-    let status = ctl.ask(routes::cluster())?;
-    let is_closed = status.awaits_restore;
-    opening::prepare(
-        ctl,
-        &flags.opening,
-        archive,
-        is_closed,
-        flags.wants(Part::Sessions),
-    )
-    .context("nothing was restored")?;
+    let restore = Restore::prepare(ctl, flags, archive, &sections, exact).context("nothing was restored")?;
     let mut reader = archive.reader()?;
     for section in sections {
         let name = section.as_str();
         let outcome = reader
             .lines_of(section)
-            .and_then(|lines| restore_section(ctl, flags, archive, &status, exact.as_ref(), section, lines))
+            .and_then(|lines| restore.section(section, lines))
             .with_context(|| format!("the restore stopped at the part `{name}`, and can be repeated"))?;
         all.is_complete &= outcome.is_complete;
         all.json[name] = outcome.json;
         all.text += &outcome.text;
     }
-    if is_closed {
+    if let different @ 1.. = restore.changes.different {
+        all.is_complete = false;
+        all.json["different"] = different.into();
+        all.text += &format!(
+            "left out: {different} values, users or lists of rules that are different in the cluster. \
+             --overwrite replaces them\n"
+        );
+    }
+    if restore.status.awaits_restore {
         let is_full = all.is_complete && flags.only.is_empty() && archive.is_whole();
         let (state, text) = opening::finish(ctl, &flags.opening, archive, is_full).with_context(|| {
             format!(
@@ -172,34 +187,118 @@ pub(super) fn restore_archive(
     Ok(all)
 }
 
-fn restore_section(
-    ctl: &Ctl<'_>,
-    flags: &RestoreFlags,
-    archive: &Archive,
-    status: &ClusterStatus,
-    exact: Option<&Removals>,
-    section: Section,
-    lines: &mut BackupLines,
-) -> anyhow::Result<Outcome> {
-    let progress = Progress::new(flags.progress.progress);
-    let pace = Pace::new(flags.rate, status.awaits_restore);
-    match section {
-        Section::Offsets => offsets::restore(ctl, flags.rewinds(), lines),
-        Section::Timers => {
-            let is_origin = archive.is_of(&status.cluster_id);
-            timers::restore(ctl, flags.all_timers, is_origin, pace, lines, progress)
+/// A restore that may begin.
+struct Restore<'a> {
+    ctl: &'a Ctl<'a>,
+    flags: &'a RestoreFlags,
+    archive: &'a Archive,
+    status: ClusterStatus,
+    /// The cluster has had the backup's data, and has moved on since.
+    is_own: bool,
+    exact: Option<Removals>,
+    /// The differences that stay, because the restore only adds what is missing.
+    changes: Changes,
+}
+
+impl<'a> Restore<'a> {
+    /// Fails if the restore would set the cluster back without an order to do so.
+    fn prepare(
+        ctl: &'a Ctl<'a>,
+        flags: &'a RestoreFlags,
+        archive: &'a Archive,
+        sections: &[Section],
+        exact: Option<Removals>,
+    ) -> anyhow::Result<Self> {
+        let status = ctl.ask(routes::cluster())?;
+        let is_own = archive.is_of(&status);
+        if is_own && archive.is_whole() && flags.only.is_empty() && !flags.overwrite {
+            Changes::show(ctl, archive, sections, true)?;
+            bail!(
+                "the backup is of this same cluster. It would replace what is different, and bring back what \
+                 is missing, deleted streams too. To do that, add --overwrite (backup.restoreOverwrites in the \
+                 Helm chart). To get back one part, use --only"
+            );
         }
-        Section::Rules => access::restore_rules(ctl, exact.is_some(), lines),
-        Section::Bans => access::restore_list(ctl, List::Bans, exact, lines, progress),
-        Section::Users => access::restore_list(ctl, List::Users, exact, lines, progress),
-        Section::Login => access::restore_login(ctl, lines),
-        Section::Retained => {
-            let taken_at_s = archive.head["taken_at_s"].as_u64();
-            retained::restore_lines(ctl, &flags.retained, taken_at_s, lines, progress)
-        }
-        Section::Sessions => {
-            let earlier = Earlier::new(Some(archive.path()))?;
-            sessions::restore(ctl, flags.rate, status.awaits_restore, lines, earlier, progress)
+        let is_closed = status.awaits_restore;
+        opening::prepare(
+            ctl,
+            &flags.opening,
+            archive,
+            is_closed,
+            flags.wants(Part::Sessions),
+        )?;
+        let mut added = sections.to_vec();
+        added.retain(|section| !is_closed && !flags.overwrites(section.part()));
+        Ok(Self {
+            changes: Changes::show(ctl, archive, &added, false)?,
+            ctl,
+            flags,
+            archive,
+            status,
+            is_own,
+            exact,
+        })
+    }
+
+    /// The record that keeps a part from being restored twice. An order to overwrite holds each time,
+    /// except for messages that could arrive twice without the operator's knowledge.
+    fn record_of(&self, part: Part) -> LineRecord {
+        let is_once = match part {
+            Part::Timers => true,
+            Part::Sessions => !self.is_own || self.flags.only.is_empty(),
+            _ => !self.flags.overwrites(part),
+        };
+        LineRecord((is_once && !self.flags.again).then(|| {
+            SavedLines {
+                backup: self.archive.head["backup"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned(),
+                is_foreign: !self.is_own,
+                ..SavedLines::default()
+            }
+        }))
+    }
+
+    fn section(&self, section: Section, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
+        let Self {
+            ctl,
+            flags,
+            archive,
+            status,
+            ..
+        } = self;
+        let progress = Progress::new(flags.progress.progress);
+        let exact = self.exact.as_ref();
+        let keeps_own = !status.awaits_restore && !flags.overwrites(section.part());
+        let mut record = self.record_of(section.part());
+        record.advance(lines.count, false);
+        match section {
+            Section::Offsets => offsets::restore(ctl, flags.rewinds(), lines),
+            Section::Timers => {
+                let pace = Pace::new(flags.rate, status.awaits_restore);
+                timers::restore(ctl, flags.all_timers, self.is_own, pace, record, lines, progress)
+            }
+            Section::Rules => access::restore_rules(ctl, exact.is_some(), keeps_own, &record, lines),
+            Section::Bans | Section::Users => {
+                let list = if section == Section::Bans {
+                    List::Bans
+                } else {
+                    List::Users
+                };
+                access::restore_list(ctl, list, exact, &self.changes.users, &record, lines, progress)
+            }
+            Section::Login => access::restore_login(ctl, lines),
+            Section::Retained => {
+                let mut selection = flags.retained.clone();
+                selection.missing |= keeps_own;
+                let taken_at_s = archive.head["taken_at_s"].as_u64();
+                retained::restore_lines(ctl, &selection, taken_at_s, record, lines, progress)
+            }
+            Section::Sessions => {
+                let earlier = Earlier::new(Some(archive.path()))?;
+                sessions::restore(ctl, flags.rate, status, record, lines, earlier, progress)
+            }
         }
     }
 }

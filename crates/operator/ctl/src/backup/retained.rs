@@ -9,6 +9,7 @@ use mqtt_topic::{TopicFilter, TopicName};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::record::LineRecord;
 use super::restore::{self, RestoreFlags};
 use super::{Outcome, Part, expiry, is_archive};
 use crate::Ctl;
@@ -41,7 +42,7 @@ pub(crate) struct Selection {
     filter: Option<TopicFilter>,
     /// Only topics that have no retained message now.
     #[arg(long)]
-    missing: bool,
+    pub(super) missing: bool,
 }
 
 impl Selection {
@@ -76,13 +77,7 @@ pub(super) fn write(
     for filter in filters {
         let mut next = Some(String::new());
         while let Some(after) = next {
-            let query = RetainedQuery {
-                filter: filter.clone(),
-                after,
-                limit: Some(BATCH),
-                full: true,
-            };
-            let page = ctl.ask_json(routes::retained(&query))?.json;
+            let page = fetch_page(ctl, filter, after)?;
             for mut message in items(&page).iter().cloned() {
                 expiry::add_date(&mut message);
                 lines.write_line(&message)?;
@@ -94,6 +89,17 @@ pub(super) fn write(
     }
     progress.finish(|| format!("writing retained messages: {count}"));
     Ok(count)
+}
+
+/// The messages that match a filter, from a cursor on.
+pub(super) fn fetch_page(ctl: &Ctl<'_>, filter: &str, after: String) -> anyhow::Result<Value> {
+    let query = RetainedQuery {
+        filter: filter.to_owned(),
+        after,
+        limit: Some(BATCH),
+        full: true,
+    };
+    Ok(ctl.ask_json(routes::retained(&query))?.json)
 }
 
 pub(crate) fn restore(
@@ -118,19 +124,24 @@ pub(crate) fn restore(
         }
     }
     let progress = Progress::new(progress.progress);
-    restore_lines(ctl, selection, None, &mut BackupLines::open(file)?, progress)?.print(ctl)
+    let mut lines = BackupLines::open(file)?;
+    restore_lines(ctl, selection, None, LineRecord::default(), &mut lines, progress)?.print(ctl)
 }
 
 pub(super) fn restore_lines(
     ctl: &Ctl<'_>,
     selection: &Selection,
     taken_at_s: Option<u64>,
+    record: LineRecord,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
     let mut batch = Vec::new();
     let mut bytes = 0;
-    let mut tally = Tally::default();
+    let mut tally = Tally {
+        record,
+        ..Tally::default()
+    };
     while let Some(line) = lines.next_line()? {
         let mut message = message_of(&line)?;
         if !selection.has(&message) {
@@ -141,7 +152,7 @@ pub(super) fn restore_lines(
             tally.expired += 1;
             continue;
         }
-        batch.push(message);
+        batch.push((lines.count, message));
         bytes += line.text.len();
         if batch.len() >= BATCH || bytes >= BATCH_BYTES {
             tally.set(ctl, std::mem::take(&mut batch), selection.missing)?;
@@ -153,10 +164,13 @@ pub(super) fn restore_lines(
     progress.finish(|| tally.progress(&lines.percentage()));
     let mut json = json!({"done": tally.done, "failed": tally.failed});
     let mut text = format!("{} retained messages set, {} failed", tally.done, tally.failed);
-    for (name, count) in [("expired", tally.expired), ("present", tally.present)] {
+    for (name, words, count) in [
+        ("expired", "expired", tally.expired),
+        ("present", "present or restored earlier", tally.present),
+    ] {
         if count > 0 {
             json[name] = count.into();
-            text += &format!(", {count} {name}");
+            text += &format!(", {count} {words}");
         }
     }
     Ok(Outcome {
@@ -172,8 +186,9 @@ struct Tally {
     done: usize,
     failed: usize,
     expired: usize,
-    /// Messages whose topics have kept another one.
+    /// Messages whose topics have kept another one, or that were restored earlier.
     present: usize,
+    record: LineRecord,
 }
 
 impl Tally {
@@ -185,14 +200,19 @@ impl Tally {
         format!("setting retained messages: {}{failed}{percentage}", self.done)
     }
 
-    fn set(&mut self, ctl: &Ctl<'_>, batch: Vec<Value>, only_missing: bool) -> anyhow::Result<()> {
-        if batch.is_empty() {
+    fn set(&mut self, ctl: &Ctl<'_>, batch: Vec<(u64, Value)>, only_missing: bool) -> anyhow::Result<()> {
+        let Some(&(last, _)) = batch.last() else {
             return Ok(());
-        }
-        let body = Verbatim(json!({ "messages": batch }));
-        let outcomes = send(ctl, routes::retain(&RetainQuery { only_missing }, body))?.json;
+        };
+        let (numbers, messages): (_, Vec<_>) = batch.into_iter().unzip();
+        let call = routes::retain(
+            &RetainQuery { only_missing },
+            Verbatim(json!({ "messages": messages })),
+        );
+        let outcomes = send(ctl, self.record.mark(call, numbers))?.json;
+        let failed_before = self.failed;
         for outcome in items(&outcomes) {
-            if outcome["done"] == true && only_missing && outcome["matched"] == false {
+            if outcome["done"] == true && outcome["matched"] == false {
                 self.present += 1;
             } else if outcome["done"] == true {
                 self.done += 1;
@@ -201,6 +221,7 @@ impl Tally {
                 eprintln!("flotilla: {}: {}", outcome["topic"], outcome["reason"]);
             }
         }
+        self.record.advance(last, self.failed == failed_before);
         Ok(())
     }
 }

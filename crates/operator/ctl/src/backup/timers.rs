@@ -4,6 +4,7 @@ use api::{Page, RestoreResult, SessionsQuery, Verbatim, routes};
 use serde_json::{Value, json};
 
 use super::directory::format_time;
+use super::record::LineRecord;
 use super::scope::Scope;
 use super::{Outcome, expiry};
 use crate::backup_lines::BackupLines;
@@ -35,12 +36,13 @@ pub(super) fn write(
     Ok(format!("{count} timers"))
 }
 
-/// Sets the saved timers. `is_origin`: the backup is of this cluster, which may still have them.
+/// Sets the saved timers. `is_origin`: the backup is of this cluster, which may have fired them.
 pub(super) fn restore(
     ctl: &Ctl<'_>,
     all_timers: bool,
     is_origin: bool,
     mut pace: Pace,
+    mut record: LineRecord,
     lines: &mut BackupLines,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
@@ -49,19 +51,20 @@ pub(super) fn restore(
     let mut failed = 0;
     let mut left_out = 0;
     loop {
-        let mut items = lines.next_batch(|count, bytes| pace.is_full(count, bytes))?;
-        if items.is_empty() {
+        let first = lines.count + 1;
+        let batch = lines.next_batch(|count, bytes| pace.is_full(count, bytes))?;
+        if batch.is_empty() {
             break;
         }
-        pace.wait(items.len());
+        pace.wait(batch.len());
+        let missing_before = left_out + failed;
+        let mut timers: Vec<_> = (first..).zip(batch).collect();
         if !all_timers {
-            left_out += leave_out_stale(&mut items, is_origin);
+            left_out += leave_out_stale(&mut timers, is_origin);
         }
-        if items.is_empty() {
-            continue;
-        }
-        let part = Verbatim(json!({ "items": items }));
-        let results = send(ctl, routes::restore_timers(part))?.typed()?;
+        let (numbers, items): (_, Vec<_>) = timers.into_iter().unzip();
+        let call = routes::restore_timers(Verbatim(json!({ "items": items })));
+        let results = send(ctl, record.mark(call, numbers))?.typed()?;
         for timer in results.items {
             match timer.outcome {
                 RestoreResult::Restored => restored += 1,
@@ -72,10 +75,11 @@ pub(super) fn restore(
                 }
             }
         }
+        record.advance(lines.count, left_out + failed == missing_before);
         progress.update(|| format!("setting timers: {restored}"));
     }
     progress.finish(|| format!("setting timers: {restored}"));
-    let mut text = format!("{restored} timers set, {known} already pending, {failed} failed\n");
+    let mut text = format!("{restored} timers set, {known} pending or restored earlier, {failed} failed\n");
     if left_out > 0 {
         text = format!(
             "{text}{left_out} timers left out, since they may have fired or been cancelled. To set them, \
@@ -90,10 +94,10 @@ pub(super) fn restore(
 }
 
 /// Removes and prints the timers that may have fired or been cancelled. Returns their number.
-fn leave_out_stale(timers: &mut Vec<Value>, is_origin: bool) -> usize {
+fn leave_out_stale(timers: &mut Vec<(u64, Value)>, is_origin: bool) -> usize {
     let now_ms = expiry::now_ms() as i64;
     let count = timers.len();
-    timers.retain(|timer| {
+    timers.retain(|(_, timer)| {
         let due_ms = timer["due_at_ms"].as_i64().unwrap_or_default();
         let reason = if is_origin {
             "the backup is of this cluster"

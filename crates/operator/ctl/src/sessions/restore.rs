@@ -6,11 +6,13 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use anyhow::{Context, ensure};
-use api::{SessionLine, Verbatim, routes};
+use api::{ClusterStatus, SessionLine, Verbatim, routes};
+use cluster_proto::lineage;
 use serde_json::{Value, json};
 use terminal::plain;
 
 use super::{Count, VERSION, end_of};
+use crate::backup::record::LineRecord;
 use crate::backup::{Outcome, expiry};
 use crate::backup_lines::{BackupLine, BackupLines};
 use crate::backup_pace::Pace;
@@ -23,15 +25,18 @@ use crate::{Ctl, items};
 pub(crate) fn restore(
     ctl: &Ctl<'_>,
     rate: Option<u32>,
-    is_closed: bool,
+    status: &ClusterStatus,
+    record: LineRecord,
     lines: &mut BackupLines,
     mut earlier: Earlier,
     mut progress: Progress,
 ) -> anyhow::Result<Outcome> {
     let head = lines.next_line()?.context("the backup is empty")?;
     let backup = backup_of(&head)?;
-    let taken_at_s = head.parse::<Value>()?["flotilla_sessions"]["taken_at_s"].as_u64();
-    let mut restoring = Restoring::new(ctl, rate, is_closed, backup);
+    let head = head.parse::<Value>()?["flotilla_sessions"].take();
+    let taken_at_s = head["taken_at_s"].as_u64();
+    let is_own = lineage(head["cluster_id"].as_str().unwrap_or_default()) == lineage(&status.cluster_id);
+    let mut restoring = Restoring::new(ctl, rate, status.awaits_restore, backup, record);
     let mut end = None;
     while let Some(mut line) = lines.next_line()? {
         let mut value: Value = line.parse()?;
@@ -48,14 +53,15 @@ pub(crate) fn restore(
         if is_changed {
             line.text = value.to_string();
         }
-        if restoring.add(&line, value)? {
+        if restoring.add(&line, lines.count, value)? {
             progress.update(|| restoring.progress(&lines.percentage()));
         }
     }
     restoring.send()?;
     restoring.streams.end_stream(&mut restoring.pace)?;
     progress.finish(|| restoring.progress(&lines.percentage()));
-    Ok(restoring.finish(end == Some(end_of(&restoring.read, &restoring.streams.read))))
+    let is_complete = end == Some(end_of(&restoring.read, &restoring.streams.read));
+    Ok(restoring.finish(is_complete, is_own))
 }
 
 /// Reads the backup id from the first line. Fails for an unknown version.
@@ -83,12 +89,14 @@ fn backup_of(line: &BackupLine) -> anyhow::Result<String> {
 #[derive(Default)]
 struct Batch {
     lines: Vec<Value>,
+    numbers: Vec<u64>,
     bytes: usize,
 }
 
 struct Restoring<'a> {
     ctl: &'a Ctl<'a>,
     backup: String,
+    record: LineRecord,
     pace: Pace,
     /// The cluster waits for this restore.
     is_closed: bool,
@@ -108,12 +116,13 @@ struct Restoring<'a> {
 }
 
 impl<'a> Restoring<'a> {
-    fn new(ctl: &'a Ctl<'a>, rate: Option<u32>, is_closed: bool, backup: String) -> Self {
+    fn new(ctl: &'a Ctl<'a>, rate: Option<u32>, is_closed: bool, backup: String, record: LineRecord) -> Self {
         let pace = Pace::new(rate, is_closed);
         Self {
             ctl,
-            streams: StreamRestore::new(ctl, backup.clone()),
+            streams: StreamRestore::new(ctl, backup.clone(), record.clone()),
             backup,
+            record,
             is_closed,
             batches: (0..pace.parallel_requests()).map(|_| Batch::default()).collect(),
             pace,
@@ -129,11 +138,11 @@ impl<'a> Restoring<'a> {
     }
 
     /// Restores a line, or keeps it for the next request. Returns whether there may be progress.
-    fn add(&mut self, line: &BackupLine, mut value: Value) -> anyhow::Result<bool> {
+    fn add(&mut self, line: &BackupLine, number: u64, mut value: Value) -> anyhow::Result<bool> {
         // Sessions and streams have requests of their own, which keep the order of the file.
         if is_stream_line(&value) {
             self.send()?;
-            return self.streams.add(line, &mut self.pace).map(|()| true);
+            return self.streams.add(line, number, &mut self.pace).map(|()| true);
         }
         self.streams.end_stream(&mut self.pace)?;
         // Validated here, so that the error can name the line.
@@ -161,6 +170,7 @@ impl<'a> Restoring<'a> {
         let batch = &mut self.batches[index];
         batch.bytes += line.text.len();
         batch.lines.push(value);
+        batch.numbers.push(number);
         let is_full = self.pace.is_full(batch.lines.len(), batch.bytes);
         if is_full {
             self.send()?;
@@ -177,30 +187,35 @@ impl<'a> Restoring<'a> {
     }
 
     fn send(&mut self) -> anyhow::Result<()> {
-        let batches = self.batches.iter_mut().map(|batch| std::mem::take(batch).lines);
-        let batches: Vec<_> = batches.filter(|lines| !lines.is_empty()).collect();
-        if batches.is_empty() {
+        let batches = self.batches.iter_mut().map(std::mem::take);
+        let batches: Vec<_> = batches.filter(|batch| !batch.lines.is_empty()).collect();
+        let Some(&last) = batches.iter().flat_map(|batch| batch.numbers.last()).max() else {
             return Ok(());
-        }
-        self.pace.wait(batches.iter().map(Vec::len).sum());
-        let post = |lines: &[Value]| {
-            let body = json!({"backup": self.backup, "items": lines});
-            send(self.ctl, routes::restore_sessions(Verbatim(body))).map(|reply| reply.json)
+        };
+        self.pace
+            .wait(batches.iter().map(|batch| batch.lines.len()).sum());
+        let post = |batch: &Batch| {
+            let call =
+                routes::restore_sessions(Verbatim(json!({"backup": self.backup, "items": batch.lines})));
+            send(self.ctl, self.record.mark(call, batch.numbers.clone())).map(|reply| reply.json)
         };
         let answers: Vec<_> = std::thread::scope(|scope| {
-            let threads: Vec<_> = batches.iter().map(|lines| scope.spawn(|| post(lines))).collect();
+            let threads: Vec<_> = batches.iter().map(|batch| scope.spawn(|| post(batch))).collect();
             threads
                 .into_iter()
                 .map(|thread| thread.join().expect("a request does not panic"))
                 .collect()
         });
-        for (lines, answer) in batches.iter().zip(answers) {
-            for (line, outcome) in lines.iter().zip(items(&answer?)) {
+        let mut are_done = true;
+        for (batch, answer) in batches.iter().zip(answers) {
+            for (line, outcome) in batch.lines.iter().zip(items(&answer?)) {
+                are_done &= matches!(outcome["outcome"].as_str(), Some("restored" | "known"));
                 if let Some(text) = self.count(line, outcome) {
                     eprintln!("flotilla: {text}");
                 }
             }
         }
+        self.record.advance(last, are_done);
         Ok(())
     }
 
@@ -233,7 +248,8 @@ impl<'a> Restoring<'a> {
         None
     }
 
-    fn finish(&self, is_complete: bool) -> Outcome {
+    /// `is_own`: the backup is of this cluster, so the sessions that stay have had its messages.
+    fn finish(&self, is_complete: bool, is_own: bool) -> Outcome {
         let mut json = json!({
             "restored": self.restored.to_json(), "known": self.known.to_json(), "newer": self.newer.to_json(),
             "full": self.full, "failed": self.failed, "whole": is_complete,
@@ -257,16 +273,21 @@ impl<'a> Restoring<'a> {
                  lines that it has are restored"
             );
         }
+        if self.known != Count::default() && self.record.0.is_some() {
+            eprintln!("flotilla: to bring back a session that has ended since its restore, add --again");
+        }
         if self.full > 0 {
             eprintln!(
                 "flotilla: to restore whole queues, remove `queues.messages_max`, `queues.bytes_max` and \
-                 `queues.when_full`, or raise the limits. Then restore again, before their clients connect"
+                 `queues.when_full`, or raise the limits. Then restore again"
             );
         }
         let mut missing = self.full + self.failed + self.streams.results.failed.streams;
         if self.is_closed && self.newer.sessions > 0 {
             eprintln!("flotilla: this cluster has sessions of another backup: start again with empty nodes");
-            missing += self.newer.sessions;
+        }
+        if self.is_closed || !is_own {
+            missing += self.newer.sessions + self.newer.messages;
         }
         Outcome {
             is_complete: is_complete && missing == 0,

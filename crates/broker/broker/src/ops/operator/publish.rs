@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::proto::{self, shard_command::Command, shard_response::Response};
+use cluster::proto::{self, SavedLine, shard_command::Command, shard_response::Response};
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
@@ -305,14 +305,24 @@ impl Operator {
     }
 
     /// Sets or deletes retained messages without delivering them, for backups and clean-up. With
-    /// `only_missing`, a topic keeps its message, and the outcome is `Done(false)`.
-    pub async fn retain(&self, messages: Vec<NewMessage>, only_missing: bool) -> Vec<Outcome> {
+    /// `only_missing`, a topic keeps its message, and the outcome is `Done(false)`. So it is for a
+    /// message whose entry in `lines` was restored before.
+    pub async fn retain(
+        &self,
+        messages: Vec<NewMessage>,
+        only_missing: bool,
+        lines: &[SavedLine],
+    ) -> Vec<Outcome> {
         let retained = messages.into_iter().map(|message| NewMessage {
             retain: true,
             ..message
         });
         let (live, mut outcomes) = self.validate(Source::Restore, retained.collect()).await;
-        self.store(&live, only_missing, &mut outcomes).await;
+        // This comes first, because a repeated request no longer finds the deleted messages.
+        if !only_missing && let Err(error) = self.tell_bridges(&live).await {
+            return vec![Outcome::Failed(error.to_string()); outcomes.len()];
+        }
+        self.store(&live, only_missing, lines, &mut outcomes).await;
         self.fail_without_lease(&mut outcomes);
         outcomes
     }
@@ -323,7 +333,10 @@ impl Operator {
             topic: topic.clone(),
             ..NewMessage::default()
         });
-        for (topic, outcome) in topics.iter().zip(self.retain(deletions.collect(), false).await) {
+        for (topic, outcome) in topics
+            .iter()
+            .zip(self.retain(deletions.collect(), false, &[]).await)
+        {
             if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
                 return Err(format!(
                     "the retained message of `{topic}` was not deleted: {reason}"
@@ -474,13 +487,20 @@ impl Operator {
     }
 
     /// Stores retained messages in the shards of their topics.
-    async fn store(&self, messages: &[Option<LiveMessage>], only_if_missing: bool, outcomes: &mut [Outcome]) {
+    async fn store(
+        &self,
+        messages: &[Option<LiveMessage>],
+        only_if_missing: bool,
+        lines: &[SavedLine],
+        outcomes: &mut [Outcome],
+    ) {
         let cluster = &self.node.cluster;
-        let store = |message: &LiveMessage| {
+        let store = |message: &LiveMessage, line: Option<SavedLine>| {
             let stored = to_owned(message, PUBLISHER, &self.owner_of(message));
             let retain = Command::Retain(proto::Retain {
                 publication: Some(cluster.shards().dated(stored)),
                 only_if_missing,
+                line,
                 ..proto::Retain::default()
             });
             let command = cluster::command(retain);
@@ -491,9 +511,10 @@ impl Operator {
                 command,
             )
         };
-        let storing = messages.iter().zip(outcomes).filter_map(|(message, outcome)| {
+        let messages = messages.iter().zip(outcomes).enumerate();
+        let storing = messages.filter_map(|(index, (message, outcome))| {
             let message = message.as_ref().filter(|message| message.retain)?;
-            let stored = store(message);
+            let stored = store(message, lines.get(index).copied());
             Some(async move {
                 match stored.await.map(|answer| answer.response) {
                     Ok(Some(Response::Done(done))) if !done.existed.is_empty() => {

@@ -1,5 +1,5 @@
-//! Restores sessions from a backup. Existing sessions are kept, and restored subscriptions
-//! are announced to all nodes.
+//! Restores sessions from a backup. Existing sessions keep what they have, and restored
+//! subscriptions are announced to all nodes.
 //!
 //! A backup consists of parts: each is a session or one of its queued messages. The parts of a
 //! shard are committed in order, and repeating one does no harm. A message that many sessions wait
@@ -41,10 +41,9 @@ pub enum Restored {
     Done,
     /// Nothing to do: the part was restored before, or has expired.
     Known,
-    /// The client has a session that this backup has not restored. It was not changed.
+    /// The client has a session that takes nothing from this backup. It was not changed.
     Newer,
-    /// The message has no session restored from this backup, or a client has connected to the
-    /// session since.
+    /// The message has no session that takes it.
     NoSession,
     /// The session's queue is full.
     NoRoom,
@@ -148,13 +147,18 @@ impl Operator {
             cluster
                 .shards()
                 .request_with_bodies(entry.shard, entry.commands.clone(), entry.bodies.clone());
-        let responses = request.await?.into_iter();
+        let responses = request.await?;
+        let sessions = restored_sessions(entry, &responses);
         let mut unannounced = None;
         let outcomes: Vec<_> = responses
+            .into_iter()
             .map(|response| outcome_of(response, entry.shard, &mut unannounced))
             .collect();
+        for (session, _) in sessions.iter().filter(|(_, needs_reconnect)| *needs_reconnect) {
+            self.disconnect(&session.client, false).await?;
+        }
         if let Some(routes) = unannounced {
-            let members = share_members(entry, &outcomes);
+            let members = share_members(entry.shard, sessions.iter().map(|(session, _)| *session));
             cluster
                 .routes()
                 .announce_members(&members, routes.version)
@@ -291,22 +295,34 @@ impl Operator {
     }
 }
 
-/// The shared subscriptions of the sessions that an entry has restored, now or before.
-fn share_members(entry: &Entry, outcomes: &[Restored]) -> Vec<(String, ShareMember)> {
+/// The saved sessions whose subscriptions the shard has, each with whether its client must reconnect.
+fn restored_sessions<'a>(entry: &'a Entry, responses: &[ShardResponse]) -> Vec<(&'a RestoreSession, bool)> {
+    let pairs = entry.commands.iter().zip(responses);
+    let sessions = pairs.filter_map(
+        |(command, response)| match (&command.command, &response.response) {
+            (Some(Command::RestoreSession(session)), Some(Response::Subscribed(answer))) => {
+                Some((session, answer.needs_reconnect))
+            }
+            _ => None,
+        },
+    );
+    sessions.collect()
+}
+
+/// The shared subscriptions of restored sessions.
+fn share_members<'a>(
+    shard: ShardId,
+    sessions: impl Iterator<Item = &'a RestoreSession>,
+) -> Vec<(String, ShareMember)> {
     let mut members = Vec::new();
-    for (command, outcome) in entry.commands.iter().zip(outcomes) {
-        let (Some(Command::RestoreSession(session)), Restored::Done | Restored::Known) =
-            (&command.command, outcome)
-        else {
-            continue;
-        };
+    for session in sessions {
         for subscription in &session.subscriptions {
             let parsed = SubscriptionFilter::parse(subscription.filter.as_str().into());
             if matches!(parsed, Ok(SubscriptionFilter::Shared { .. })) {
                 let member = ShareMember {
                     client: session.client.clone(),
                     qos: subscription.qos,
-                    shard: Some(u32::from(entry.shard)),
+                    shard: Some(u32::from(shard)),
                     no_local: subscription.no_local,
                     ..ShareMember::default()
                 };
@@ -380,7 +396,7 @@ fn outcome_of(response: ShardResponse, shard: ShardId, unannounced: &mut Option<
         }
         Some(Response::Appended(appended)) if appended.sessions > 0 => Restored::Done,
         Some(Response::Appended(appended)) if appended.dropped > 0 => Restored::NoRoom,
-        Some(Response::Appended(_)) => Restored::Known,
+        Some(Response::Appended(_) | Response::Done(_)) => Restored::Known,
         Some(Response::Rejected(rejected)) => match rejected.reason() {
             Reason::SessionExists => Restored::Newer,
             Reason::NoSession => Restored::NoSession,

@@ -1,7 +1,9 @@
 //! Cancels timers (delayed messages), and restores them from a backup.
 
 use bytes::Bytes;
-use cluster::proto::{CancelTimers, Publication, SetTimer, shard_command::Command, shard_response::Response};
+use cluster::proto::{
+    CancelTimers, Publication, SavedLine, SetTimer, shard_command::Command, shard_response::Response,
+};
 use cluster::{ProposeError, ShardId};
 use futures_util::future::{join_all, try_join_all};
 
@@ -42,11 +44,12 @@ impl Operator {
 
     /// Restores timers whose `due_ms` is a time of the wall clock. Existing timers stay as they
     /// are. A backup comes back whole, also if a quota is lower by now.
-    pub async fn restore_timers(&self, timers: Vec<Publication>) -> Vec<Restored> {
-        join_all(timers.into_iter().map(|timer| self.restore_timer(timer))).await
+    pub async fn restore_timers(&self, timers: Vec<Publication>, lines: &[SavedLine]) -> Vec<Restored> {
+        let timers = timers.into_iter().enumerate();
+        join_all(timers.map(|(index, timer)| self.restore_timer(timer, lines.get(index).copied()))).await
     }
 
-    async fn restore_timer(&self, publication: Publication) -> Restored {
+    async fn restore_timer(&self, publication: Publication, line: Option<SavedLine>) -> Restored {
         let cluster = &self.node.cluster;
         let size = cluster::Item::Timer.cost(publication.payload.len());
         if let Err(lacking) = self.node.admit_restored(size).await {
@@ -71,6 +74,7 @@ impl Operator {
         let command = Command::SetTimer(SetTimer {
             publication: Some(publication),
             is_restored: true,
+            line,
             ..SetTimer::default()
         });
         match cluster

@@ -13,6 +13,7 @@ use super::{Changed, Lists, invalid, on_worker};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
+use crate::routes::saved::Lines;
 
 const STALE_FILE: &str = "this node has failed to load its changed files, so the previous version of the file \
     of rules applies: `flotilla ctl config reload` shows the mistakes";
@@ -42,8 +43,9 @@ pub(super) fn list(lists: &Lists) -> RulesView {
     }
 }
 
-pub(crate) async fn set_rules(lists: Lists, Json(new): Json<NewRules>) -> Changed {
-    let change = on_worker(move || change(Some(&new.items), new.revision)).await?;
+pub(crate) async fn set_rules(lists: Lists, Lines(lines): Lines, Json(new): Json<NewRules>) -> Changed {
+    let mut change = on_worker(move || change(Some(&new.items), new.revision)).await?;
+    change.line = lines.first().copied();
     lists.commit(change).await
 }
 

@@ -21,6 +21,7 @@ use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
 use crate::node::ThisNode;
+use crate::routes::saved::Lines;
 
 /// Users or bans in one log entry. Applying them takes about a millisecond.
 const ENTRIES_PER_BATCH: usize = 1000;
@@ -31,9 +32,12 @@ pub(crate) async fn import_list(
     lists: Lists,
     Path(list): Path<List>,
     Query(query): Query<ImportQuery>,
+    Lines(lines): Lines,
     file: Result<Bytes, BytesRejection>,
 ) -> Result<Warned<Json<Imported>>, AdminError> {
     let file = body(list, file)?;
+    let ops = lists.cluster.ops();
+    let is_known = !lines.is_empty() && lines.iter().all(|line| ops.has_restored(line));
     let clock = lists.cluster.clock();
     let read = move || {
         let text = text_file::decode(&file)?;
@@ -44,9 +48,14 @@ pub(crate) async fn import_list(
             List::Bans => import_bans(&text, &skipped, &clock, query.replace),
         }
     };
-    let (imported, changes) = on_worker(read).await?;
+    let (imported, changes) = if is_known {
+        (0, Vec::new())
+    } else {
+        on_worker(read).await?
+    };
     let mut warnings = Vec::new();
-    for change in changes {
+    for (index, mut change) in changes.into_iter().enumerate() {
+        change.line = lines.get(index).copied();
         warnings.extend(lists.commit(change).await?.0);
     }
     Ok(Warned(warnings.clone(), Json(Imported { imported, warnings })))

@@ -17,7 +17,7 @@ use super::{failure, find, key_of, message_of, not_found, settings_of_kind};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::node::ThisNode;
-use crate::routes::saved::{decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
+use crate::routes::saved::{Lines, decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
 use crate::scope::Scope;
 
 /// Maximum number of messages in one part of a backup.
@@ -93,6 +93,7 @@ pub(crate) async fn save_stream_messages(
 
 pub(crate) async fn restore_stream(
     this: ThisNode,
+    Lines(lines): Lines,
     Json(request): Json<RestoreStream>,
 ) -> Reply<StreamRestored> {
     check_count(request.items.len(), "messages")?;
@@ -100,12 +101,15 @@ pub(crate) async fn restore_stream(
     let saved = &request.stream;
     let backup = parse_backup_id(&request.backup)?;
     let present = operator.cluster().streams().find(&saved.name);
-    if present
+    let is_newer = present
         .as_ref()
-        .is_some_and(|stream| origin_of(&operator.cluster().cluster_id(), stream) == saved.origin)
-    {
+        .is_some_and(|stream| origin_of(&operator.cluster().cluster_id(), stream) == saved.origin);
+    let ops = operator.cluster().ops();
+    let is_known = lines.first().is_some_and(|line| ops.has_restored(line));
+    // A stream that was deleted after its restore does not come back.
+    if is_newer || is_known && present.is_none() {
         return Ok(Json(StreamRestored {
-            is_newer: true,
+            is_newer,
             restored: 0,
             keeps_partitions: true,
         }));
@@ -136,11 +140,19 @@ pub(crate) async fn restore_stream(
         keeps_partitions &= partition as u32 == restore.series % DEAD_LETTER_SERIES;
         partitions[partition].push((restore, record));
     }
-    let restored = operator.restore_records(&stream, partitions).await;
+    let mut restored = 0;
+    if !is_known {
+        let appended = operator.restore_records(&stream, partitions).await;
+        restored = appended.map_err(|error| failure(&saved.name, &error))?;
+        // Until this is committed, the partitions' own record keeps repetitions out.
+        if let Some(line) = lines.first() {
+            ops.note_restored(*line).await.map_err(AdminError::unavailable)?;
+        }
+    }
     Ok(Json(StreamRestored {
-        is_newer: false,
+        is_newer,
         keeps_partitions,
-        restored: restored.map_err(|error| failure(&saved.name, &error))?,
+        restored,
     }))
 }
 
