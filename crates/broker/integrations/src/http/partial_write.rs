@@ -9,7 +9,8 @@ use crate::failure::Outcome;
 /// The outcome of each message. `last_lines` has the number of each message's last line, counted
 /// from 1. `None`: this is no complete list of refused lines.
 pub(super) fn outcomes(status: StatusCode, answer: &[u8], last_lines: &[usize]) -> Option<Vec<Outcome>> {
-    if status != StatusCode::BAD_REQUEST {
+    // It is 422 if a line would exceed the limit of columns or tables.
+    if !matches!(status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY) {
         return None;
     }
     let answer: Value = serde_json::from_slice(answer).ok()?;
@@ -46,6 +47,13 @@ mod tests {
     fn a_refused_line_rejects_only_its_message() {
         assert_eq!(done("partial write", &[2, 4]), Some(vec![true, false, true]));
         assert_eq!(done("partial write", &[5, 1]), Some(vec![false, true, false]));
+    }
+
+    #[test]
+    fn the_list_counts_for_invalid_lines_and_for_exceeded_limits() {
+        let answer = br#"{"error": "partial write", "data": [{"line_number": 1, "error_message": "bad"}]}"#;
+        let counts = |status| outcomes(StatusCode::from_u16(status).unwrap(), answer, &[1, 2]).is_some();
+        assert_eq!([400, 422, 500].map(counts), [true, true, false]);
     }
 
     #[test]
