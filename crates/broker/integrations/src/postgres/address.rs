@@ -8,7 +8,7 @@ use flotilla_client::net::TlsOptions;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
 use tokio_postgres::Config;
-use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{SslMode, SslNegotiation, TargetSessionAttrs};
 
 use crate::definition::Mistake;
 use crate::failure::with_causes;
@@ -42,6 +42,10 @@ fn settings(entry: &Integration) -> Result<(Config, TlsOptions), Mistake> {
             ));
         }
     });
+    if server.get_ssl_negotiation() == SslNegotiation::Direct {
+        // The server closes a direct TLS connection without this protocol name.
+        tls.tls_alpn = Some("postgresql".to_owned());
+    }
     // This flag accepts any host name, and any certificate if no authority is named.
     tls.insecure = mode != "verify-full";
     tls.tls_use_os_certs |= mode == "verify-ca" && tls.cafile.is_none();
@@ -175,6 +179,13 @@ mod tests {
         ] {
             assert!(with(query).is_err(), "{query}");
         }
+    }
+
+    #[test]
+    fn direct_tls_offers_alpn() {
+        let url = "url = 'postgres://u@h/d?sslnegotiation=direct&sslmode=require'";
+        let (_, tls) = parse(&entry(url)).unwrap();
+        assert_eq!(tls.alpn_protocols, [b"postgresql"]);
     }
 
     #[test]
