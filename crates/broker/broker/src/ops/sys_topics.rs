@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use bytes::Bytes;
+use cluster::RoundRole;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
 use tokio::time::MissedTickBehavior;
@@ -14,6 +15,7 @@ use crate::net::certificates;
 use crate::node::Node;
 use crate::observe::traffic::Sums;
 use crate::ops::sys_load::Loads;
+use crate::routing::distribute;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::publisher::Publisher;
 
@@ -28,7 +30,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut loads = Loads::default();
     let mut last_update = started;
-    let mut publisher: Publisher<()> = Publisher::new("".into());
+    let mut publisher: Publisher<usize> = Publisher::new("".into());
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -60,15 +62,16 @@ pub(crate) async fn run(node: Arc<Node>) {
             let route = publisher.route(&node.dispatcher, message.publication.topic());
             // The next update replaces a value whose stream is just switching to more partitions.
             if !route.is_paused_for_growth() {
-                publisher.publish(&node.dispatcher, (message, route), (), None);
+                publisher.publish(&node.dispatcher, (message, route), 0, None);
             }
         }
-        // Every node publishes its own values, so only messages for members of shared subscriptions
-        // are forwarded to other nodes.
-        for mut batch in publisher.flush(&node.dispatcher).forwards {
+        // Every node publishes its own values, so only messages for streams and for members of shared
+        // subscriptions leave it.
+        let mut outgoing = publisher.flush(&node.dispatcher);
+        for batch in &mut outgoing.forwards {
             batch.messages.retain(|message| !message.only_client.is_empty());
-            batch.send(&node.dispatcher, publisher.lane(), |_, _| {});
         }
+        distribute::send(&node.dispatcher, publisher.lane(), outgoing, RoundRole::Skips);
     }
 }
 

@@ -89,7 +89,7 @@ impl RoutingResult {
 }
 
 /// The answer of one destination for a batch.
-struct DestinationAnswer {
+pub(crate) struct DestinationAnswer {
     reply: Reply,
     messages: SmallVec<usize, 4>,
     /// `None` for a node.
@@ -336,7 +336,7 @@ impl Distribution {
 
 /// Sends one batch to each destination, which leaves no gap in what it takes. A destination that
 /// took only a later message of an outbox would ignore the earlier one as a repetition.
-fn send(
+pub(crate) fn send(
     dispatcher: &Arc<Dispatcher>,
     lane: &Arc<str>,
     outgoing: Outgoing<usize>,
