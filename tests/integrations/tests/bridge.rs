@@ -418,6 +418,22 @@ async fn an_invalid_message_of_a_remote_device_holds_up_no_other() -> Result<()>
     .await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn statistics_cross_the_bridge_and_its_state_has_the_chosen_local_topic() -> Result<()> {
+    let remote = node("")?;
+    let mut there = watcher(remote.mqtt_addr(), "site/#").await?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['$SYS/broker/uptime']\nprefixes = {{ '$SYS/' = 'site/' }}\n\
+         local_state_topic = 'health'\n[mqtt]\nsys_interval = '1s'",
+        remote.mqtt_addr()
+    ))?;
+    ensure!(next_message(&mut there).await?.0 == "site/broker/uptime");
+    let mut health = watcher(edge.mqtt_addr(), "health").await?;
+    skip_to(&mut health, "health", "1").await?;
+    drop(remote);
+    skip_to(&mut health, "health", "0").await
+}
+
 /// A runner that was replaced may write its last state after the new one has connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_value_of_the_state_topic_is_corrected() -> Result<()> {

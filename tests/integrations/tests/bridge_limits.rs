@@ -125,7 +125,7 @@ async fn from_client(peer: &mut Client) -> Result<Packet> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_bridge_bit_only_separate_topics_are_bridged_eight_filters_at_a_time() -> Result<()> {
+async fn without_the_bridge_bit_topics_are_subscribed_eight_filters_at_a_time() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let filters = Vec::from_iter((0..10).map(|number| format!("down/{number}")));
     let keys = format!(
@@ -162,22 +162,67 @@ async fn without_the_bridge_bit_only_separate_topics_are_bridged_eight_filters_a
             .await?
             .contains("refused the filter \"down/9\"")
     );
-    drop(separate);
+    Ok(())
+}
 
-    let looping = node_with(&format!("{keys}\nfrom = ['#']"))?;
-    for _ in 0..3 {
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_bridge_bit_a_two_way_topic_is_bridged_and_makes_no_loop() -> Result<()> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['lamp']\nsubscribe = ['lamp']";
+    let edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
+    let mut here = connect(edge.mqtt_addr(), "here").await?;
+    here.subscribe("lamp", 1).await?;
+    accept(&listener, ReasonCode::UnsupportedProtocolVersion).await?;
+    let mut peer = subscribed_peer(&listener).await?;
+    for own in ["toggle", "dim"] {
+        publish(edge.mqtt_addr(), "switch", [Message::new("lamp", own)]).await?;
+        let packet = from_client(&mut peer).await?;
         ensure!(
-            accept(&listener, ReasonCode::UnsupportedProtocolVersion)
-                .await?
-                .1
-                .is_bridge
+            matches!(&packet, Packet::Publish(sent) if sent.publication.payload() == own),
+            "{packet:?}"
+        );
+        peer.send_raw(b"\x40\x02\0\x01").await?;
+        ensure!(next_message(&mut here).await?.1 == own);
+        // The first is the echo. If either went out again, it would precede the next own message.
+        let payloads = [own, "other"];
+        send_down(
+            &mut peer,
+            payloads.into_iter().map(|payload| Message::new("lamp", payload)),
+        )
+        .await?;
+        for payload in payloads {
+            ensure!(next_message(&mut here).await?.1 == payload);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn qos_2_messages_of_a_session_that_was_taken_over_are_completed() -> Result<()> {
+    let (edge, mut peer) = edge_with_peer("[mqtt]\nmaximum_qos = 1").await?;
+    let mut here = connect(edge.mqtt_addr(), "here").await?;
+    here.subscribe("down/#", 1).await?;
+    peer.send_publish(Message::new("down/pump", "on").qos(2).packet_id(1))
+        .await?;
+    // Packet id 2, with a wildcard as its topic.
+    peer.send_raw(b"\x34\x05\0\x01#\0\x02").await?;
+    for id in 1..=2 {
+        let packet = from_client(&mut peer).await?;
+        ensure!(
+            matches!(&packet, Packet::PubRec(ack) if ack.packet_id.get() == id),
+            "{packet:?}"
         );
     }
-    ensure!(
-        wait_state(looping.admin_addr(), "blocked")
-            .await?
-            .contains("messages would loop")
-    );
+    // The earlier bridge has received the third.
+    for id in 1..=3 {
+        peer.send_raw(&[0x62, 2, 0, id]).await?;
+        let packet = from_client(&mut peer).await?;
+        ensure!(
+            matches!(&packet, Packet::PubComp(ack) if ack.packet_id.get() == u16::from(id)),
+            "{packet:?}"
+        );
+    }
+    ensure!(next_message(&mut here).await?.1 == "on");
     Ok(())
 }
 
@@ -365,13 +410,18 @@ async fn edge_with_peer(config: &str) -> Result<(harness::Broker, Client)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['up']\nsubscribe = ['down/#']\nretain = false";
     let edge = node_with(&format!("{keys}\nurl = '{}'\n{config}", listener.local_addr()?))?;
-    let (mut peer, _) = accept(&listener, ReasonCode::Success).await?;
+    Ok((edge, subscribed_peer(&listener).await?))
+}
+
+/// Accepts a bridge's connection, and its only filter.
+async fn subscribed_peer(listener: &TcpListener) -> Result<Client> {
+    let (mut peer, _) = accept(listener, ReasonCode::Success).await?;
     let Packet::Subscribe(subscribe) = from_client(&mut peer).await? else {
         bail!("no SUBSCRIBE")
     };
     let suback = SubAck::new(subscribe.packet_id, vec![ReasonCode::Success]);
     peer.send(&Packet::SubAck(suback)).await?;
-    Ok((edge, peer))
+    Ok(peer)
 }
 
 /// Sends messages to the bridge, and waits for each acknowledgement.

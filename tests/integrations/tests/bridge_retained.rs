@@ -122,6 +122,53 @@ async fn a_new_url_gets_the_values_that_it_lacks() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_requeued_dead_letter_is_retained_only_if_it_is_still_the_value() -> Result<()> {
+    let remote = node("")?;
+    let edge = cluster(1, "# empty")?;
+    let (admin, local) = (edge.admin_addr(0), edge.mqtt_addr(0));
+    let section = format!(
+        "[integrations.out]\nkind = 'mqtt'\nurl = '{}'\nfrom = ['up/#']\npacket_size_max = '64B'",
+        remote.mqtt_addr()
+    );
+    edit(&edge, 0, "# empty", &section)?;
+    let mut there = watcher(remote.mqtt_addr(), "up/#").await?;
+    let old = "x".repeat(64);
+    let topics = ["up/kept", "up/replaced", "up/deleted"];
+    retain(local, &topics.map(|topic| (topic, &*old))).await?;
+    ensure!(wait_drained(admin).await?.len() >= 3);
+    retain(local, &[("up/replaced", "new"), ("up/deleted", "")]).await?;
+    skip_to(&mut there, "up/deleted", "").await?;
+
+    edit(&edge, 0, "'64B'", "'1KiB'")?;
+    ctl(admin, "integrations dead-letters requeue out --all")?;
+    skip_to(&mut there, "up/deleted", &old).await?;
+    let value = |topic| ctl(remote.admin_addr(), &format!("retained show {topic}"));
+    ensure!(value("up/kept")?.trim() == old && value("up/replaced")?.trim() == "new");
+    ensure!(value("up/deleted").is_err());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operators_deletion_crosses_the_bridge_only_for_two_way_topics() -> Result<()> {
+    let remote = node("")?;
+    let edge = node_with(&format!(
+        "kind = 'mqtt'\nurl = '{}'\nfrom = ['site/#']\nsubscribe = ['site/both']",
+        remote.mqtt_addr()
+    ))?;
+    let mut there = watcher(remote.mqtt_addr(), "site/#").await?;
+    retain(edge.mqtt_addr(), &[("site/a-out", "1"), ("site/both", "1")]).await?;
+    skip_to(&mut there, "site/both", "1").await?;
+    // The bridge records its subscriptions before its state.
+    let state = "$SYS/broker/connection/out/state";
+    skip_to(&mut watcher(edge.mqtt_addr(), state).await?, state, "1").await?;
+    ctl(edge.admin_addr(), "retained delete --filter site/#")?;
+    skip_to(&mut there, "site/both", "").await?;
+    ensure!(ctl(remote.admin_addr(), "retained show site/both").is_err());
+    ensure!(ctl(remote.admin_addr(), "retained show site/a-out")?.trim() == "1");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_prefix_gets_the_values() -> Result<()> {
     let remote = node("")?;
     let mut there = watcher(remote.mqtt_addr(), "#").await?;

@@ -7,6 +7,7 @@ use harness::{Client, ConnectOptions, Message};
 use tokio::task::block_in_place;
 
 use crate::common::*;
+use crate::operations::edit;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn elements_become_messages_with_their_own_topics_qos_and_flag() -> Result<()> {
@@ -71,6 +72,38 @@ async fn a_retained_copy_ends_with_the_value_of_the_last_publisher() -> Result<(
     wait_drained(node.admin_addr()).await?;
     assert_eq!(ctl(node.admin_addr(), "retained show out/kept")?.trim(), "7");
     ensure!(ctl(node.admin_addr(), "retained show out/deleted").is_err());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_requeue_sets_no_value_back_and_ends_with_the_last_dead_letter() -> Result<()> {
+    let section = "[integrations.out]\nkind = 'republish'\nfrom = ['in/+']\ntopic = 'out/${topic[1]}'\n\
+                   body = '${payload.right}'\nretain = true\nbatch_max = 1";
+    let node = cluster(1, section)?;
+    let (admin, address) = (node.admin_addr(0), node.mqtt_addr(0));
+    let unfit = |topic, value: u32| Message::new(topic, format!(r#"{{"left": {value}}}"#));
+    let messages = [
+        unfit("in/replaced", 10),
+        unfit("in/deleted", 10).retain(),
+        unfit("in/twice", 10),
+        unfit("in/twice", 20),
+        Message::new("in/replaced", r#"{"right": 95}"#),
+        Message::new("in/deleted", "").retain(),
+    ];
+    publish(address, "tank", messages).await?;
+    ensure!(wait_drained(admin).await?.len() == 4);
+    let mut reader = connect(address, "reader").await?;
+    reader.subscribe("out/#", 1).await?;
+    ensure!(next_message(&mut reader).await?.1 == "95");
+
+    edit(&node, 0, "payload.right", "payload.left")?;
+    ctl(admin, "integrations dead-letters requeue out --all")?;
+    for payload in ["10", "10", "10", "20"] {
+        ensure!(next_message(&mut reader).await?.1 == payload);
+    }
+    assert_eq!(ctl(admin, "retained show out/replaced")?.trim(), "95");
+    assert_eq!(ctl(admin, "retained show out/twice")?.trim(), "20");
+    ensure!(ctl(admin, "retained show out/deleted").is_err());
     Ok(())
 }
 

@@ -166,6 +166,10 @@ section! {
         /// otherwise.
         #[marks(For(&[Mqtt]))]
         state_topic: Option<String> = None;
+        /// Topic in this cluster that retains the same state. Not set:
+        /// `$SYS/broker/connection/NAME/state`.
+        #[marks(For(&[Mqtt]))]
+        local_state_topic: Option<String> = None;
         /// The method of the requests.
         #[marks(For(&[Http]))]
         method: String = "POST".to_owned();

@@ -21,6 +21,7 @@ mod topics;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use broker::operator::DELETING_PUBLISHER;
 use config::Integration;
 use flotilla_client::net::Accepted;
 use futures_util::future::{BoxFuture, join};
@@ -98,6 +99,12 @@ impl Target for Bridge {
         self.settings.batch_max
     }
 
+    /// An operator's deletion crosses only if the remote value would come back otherwise.
+    fn selects(&self, message: &Message) -> bool {
+        message.publication.publisher != DELETING_PUBLISHER
+            || self.settings.is_state(message) && self.settings.topics.is_two_way(message)
+    }
+
     fn is_outdated(&self, message: &Message, is_replaced: bool, now_ms: u64) -> bool {
         let connected_at_ms = *self.connected_at_ms.borrow();
         !is_incoming(message)
@@ -132,7 +139,7 @@ impl Target for Bridge {
         Box::pin(async move {
             let state = watch::Sender::new(State::of(context));
             join(
-                state::record(state.subscribe(), context),
+                state::record(state.subscribe(), &self.settings.local_state_topic, context),
                 self.keep_connected(context, state),
             )
             .await;

@@ -10,6 +10,7 @@ use config::OrderBy;
 use crate::attempt::order_key;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::message::Message;
+use crate::requeue;
 use crate::shape::is_batch_full;
 use crate::target::Context;
 
@@ -32,23 +33,34 @@ impl Inlet<'_> {
         let mut bytes = 0;
         // Each entry is the number of new messages for one original, or the reason for having none.
         let mut counts = Vec::new();
-        for message in batch {
+        // Dead letters go apart, since they are compared with the values of all earlier messages.
+        let are_requeued = batch.first().is_some_and(|first| first.is_requeued());
+        for message in batch.iter().take_while(|one| one.is_requeued() == are_requeued) {
             counts.push(convert(message).map(|new| {
                 let count = new.len();
                 bytes += new.iter().map(|new| new.payload.len()).sum::<usize>();
-                let accepted_ms = Some(message.time_ms());
-                new_messages.extend(new.into_iter().map(|new| NewMessage { accepted_ms, ..new }));
+                new_messages.extend(new.into_iter().map(|new| NewMessage {
+                    accepted_ms: Some(message.time_ms()),
+                    retain: new.retain && message.may_retain(),
+                    ..new
+                }));
                 count
             }));
             if is_batch_full(new_messages.len(), bytes) {
                 break;
             }
         }
-        let mut results = self
-            .context
-            .publish(self.feed, self.publisher, new_messages)
-            .await
-            .into_iter();
+        let context = self.context;
+        let mut letters = Vec::new();
+        if are_requeued {
+            if let Err(failure) = requeue::spare_later_values(context, &mut new_messages).await {
+                return vec![failure.into(); batch.len()];
+            }
+            letters.clone_from(&new_messages);
+        }
+        let results = context.publish(self.feed, self.publisher, new_messages).await;
+        requeue::remember_dates(context, &letters).await;
+        let mut results = results.into_iter();
         let outcome = |count| match count {
             Ok(count) => outcome_of(results.by_ref().take(count)),
             Err(reason) => Outcome::rejected(reason),

@@ -250,7 +250,7 @@ impl Lane<'_> {
         let batch_wait = self.run.batch_wait(now);
         for lent in answer.page.records {
             match Message::new(self.origin, lent.offset, lent.record.unwrap_or_default()) {
-                Ok(mut message) if definition.selects(&message) => {
+                Ok(mut message) if definition.selects(&message) && self.run.target.selects(&message) => {
                     if self.names_tenants {
                         message.tenant = tenant_of_key(&message, definition.order_by);
                     }

@@ -26,6 +26,7 @@ mod metrics;
 mod pace;
 mod postgres;
 mod republish;
+mod requeue;
 mod run;
 mod scheduler;
 mod secrets;

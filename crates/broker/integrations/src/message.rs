@@ -1,6 +1,7 @@
 //! A message as targets get it.
 
 use std::fmt::Write;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
@@ -26,6 +27,8 @@ pub struct Message {
     pub(crate) key: Option<Bytes>,
     /// The tenant in whose line it waits, if the target serves tenants apart.
     pub(crate) tenant: cluster::TenantKey,
+    /// It was requeued, and its topic has another retained value by now. Each attempt sets this.
+    pub(crate) is_superseded: AtomicBool,
     origin: Origin,
 }
 
@@ -71,6 +74,7 @@ impl Message {
                 offset,
                 key: None,
                 tenant: cluster::TenantKey::NONE,
+                is_superseded: AtomicBool::new(false),
                 origin,
             }),
             Err(_) => Err(record),
@@ -85,6 +89,7 @@ impl Message {
             offset,
             key: None,
             tenant: cluster::TenantKey::NONE,
+            is_superseded: AtomicBool::new(false),
             origin: Origin::default(),
         }
     }
@@ -167,6 +172,16 @@ impl Message {
     pub(crate) fn expiry_s(&self, now_ms: u64) -> Option<u32> {
         let expires_at_ms = self.publication.expires_at_ms;
         (expires_at_ms != 0).then(|| expires_at_ms.saturating_sub(now_ms).div_ceil(1000).max(1) as u32)
+    }
+
+    /// Whether it was a dead letter. A requeue renews the date of a message, and a restore does not.
+    pub(crate) fn is_requeued(&self) -> bool {
+        self.time_ms() != self.record.date().unix_ms()
+    }
+
+    /// Whether its copies may set a retained value.
+    pub(crate) fn may_retain(&self) -> bool {
+        !self.is_superseded.load(Relaxed)
     }
 
     /// Whether it deletes a retained message.

@@ -24,6 +24,7 @@ use crate::lane;
 use crate::message::Message;
 use crate::metrics::Counters;
 use crate::pace::Pace;
+use crate::requeue;
 use crate::scheduler::{Breaker, Failures};
 use crate::target::{Context, Target};
 
@@ -56,7 +57,7 @@ pub(crate) struct IntegrationRun {
     pub(crate) abandon: CancellationToken,
     /// The target has asked for no further messages.
     pub(crate) gone: Notify,
-    target: Box<dyn Target>,
+    pub(crate) target: Box<dyn Target>,
 }
 
 impl IntegrationRun {
@@ -87,6 +88,7 @@ impl IntegrationRun {
                 stream: Some(Arc::clone(&stream)),
                 fence,
                 health: Arc::new(health),
+                original_dates: Arc::default(),
                 closing: CancellationToken::new(),
             },
             stream,
@@ -219,6 +221,12 @@ impl IntegrationRun {
         }
         if self.stop.is_cancelled() {
             return vec![Outcome::Untried; messages.len()];
+        }
+        // Only a bridge and a `republish` pass retained values on.
+        if self.definition.has_one_order
+            && let Err(failure) = requeue::mark_superseded(&self.context, messages).await
+        {
+            return vec![failure.into(); messages.len()];
         }
         self.target.send(messages).await
     }

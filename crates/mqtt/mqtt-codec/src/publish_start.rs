@@ -6,7 +6,7 @@ use crate::error::DecodeError;
 use crate::packet::PacketType;
 use crate::reader::{Reader, Variable, variable};
 use crate::reason_code::ReasonCode;
-use crate::types::PacketId;
+use crate::types::{PacketId, QoS};
 
 /// The part of a PUBLISH that is enough to acknowledge it, and to find the next packet.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct PublishStart {
     pub packet_len: usize,
     /// The topic name, unchecked. Invalid UTF-8 is replaced.
     pub topic: String,
+    /// The QoS, which decides the kind of acknowledgement.
+    pub qos: QoS,
     /// `None` with QoS 0.
     pub packet_id: Option<PacketId>,
 }
@@ -23,22 +25,24 @@ impl PublishStart {
     /// Reads the front of a stream. Returns `Ok(None)` if further bytes are needed.
     ///
     /// # Errors
-    /// The packet is no PUBLISH with QoS 0 or 1, or these fields are malformed.
+    /// The packet is no PUBLISH, or these fields are malformed.
     pub fn decode(buffer: &Bytes) -> Result<Option<Self>, DecodeError> {
         let Some((&first_byte, rest)) = buffer.split_first() else {
             return Ok(None);
         };
-        if PacketType::from_first_byte(first_byte) != Some(PacketType::Publish) || first_byte & 0b0100 != 0 {
-            return Err(DecodeError::protocol("the packet is not PUBLISH with QoS 0 or 1"));
-        }
+        let kind = PacketType::from_first_byte(first_byte);
+        let (Some(PacketType::Publish), Ok(qos)) = (kind, QoS::try_from((first_byte >> 1) & 0b11)) else {
+            return Err(DecodeError::protocol(
+                "the packet is not PUBLISH with a valid QoS",
+            ));
+        };
         let Variable::Complete { value, len, .. } = variable(rest)? else {
             return Ok(None);
         };
         let packet_len = 1 + len + value as usize;
         let mut body = Reader::new(buffer);
         body.set_rest(&buffer[1 + len..packet_len.min(buffer.len())]);
-        let has_id = first_byte & 0b0010 != 0;
-        match Self::read(body, packet_len, has_id) {
+        match Self::read(body, packet_len, qos) {
             // These fields are malformed only if they are cut off.
             Err(error) if error.reason_code == ReasonCode::MalformedPacket && buffer.len() < packet_len => {
                 Ok(None)
@@ -47,12 +51,14 @@ impl PublishStart {
         }
     }
 
-    fn read(mut body: Reader<'_>, packet_len: usize, has_id: bool) -> Result<Self, DecodeError> {
+    fn read(mut body: Reader<'_>, packet_len: usize, qos: QoS) -> Result<Self, DecodeError> {
+        let has_id = qos != QoS::AtMostOnce;
         let topic = body.binary()?;
         let packet_id = if has_id { Some(body.packet_id()?) } else { None };
         Ok(Self {
             packet_len,
             topic: String::from_utf8_lossy(topic).into_owned(),
+            qos,
             packet_id,
         })
     }
@@ -66,6 +72,7 @@ mod tests {
     fn the_fields_are_known_before_the_payload_arrives() {
         for (bytes, id) in [
             (&b"\x32\x80\x01\0\x01t\0\x07"[..], 7),
+            (b"\x34\x80\x01\0\x01t\0\x08", 8),
             (b"\x30\x80\x01\0\x01t", 0),
         ] {
             for len in 0..bytes.len() {
@@ -87,7 +94,7 @@ mod tests {
     fn other_packets_and_broken_fields_are_errors() {
         for (bytes, fault) in [
             (&b"\x40\x02\0\x01"[..], "PUBACK"),
-            (b"\x34\x05\0\x01t\0\x01", "QoS 2"),
+            (b"\x36\x05\0\x01t\0\x01", "QoS 3"),
             (b"\x32\x05\0\x01t\0\0", "packet id 0"),
             (
                 b"\x32\x80\x01\0\x01t\0\0",

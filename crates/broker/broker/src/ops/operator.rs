@@ -48,7 +48,7 @@ pub use crate::ops::receipt::beginning;
 pub use places::WaitingPlace;
 pub use publish::{NewMessage, Outcome, Published};
 pub use receipts::{ReceiptTally, ReceiverState};
-pub use runner::{Feed, Runner};
+pub use runner::{DELETING_PUBLISHER, Feed, Runner};
 pub use sessions::Restored;
 pub use subscriptions::ChangeError;
 pub use tenant_deletion::Belongings;

@@ -45,12 +45,8 @@ pub(super) async fn connect(
     if !connect.is_bridge || !error.may_be_version {
         return Err(error.failure);
     }
-    if settings.topics.may_loop {
-        let Failure { kind, text, .. } = error.failure;
-        let advice = "if the broker is up and refuses the bridge bit, messages would loop: \
-                      use `version = \"5.0\"`, or separate `from` and `subscribe`";
-        return Err(Failure::new(kind, format!("{text}; {advice}")));
-    }
+    // The broker may then send the bridge's own messages back. They make no loop, since the bridge
+    // forwards nothing that it has received.
     connect.is_bridge = false;
     let second = attempt(settings, connect, is_session_unknown).await;
     second.map_err(|error| error.failure)

@@ -1,5 +1,8 @@
 //! Publishes the messages of the remote broker here. Each is acknowledged once all its destinations
 //! have it, or once it is stored as a dead letter.
+//!
+//! The bridge subscribes with QoS 1 at most. A session that it has taken over may still have messages
+//! with QoS 2. They get their PUBREC in place of the PUBACK, and so arrive at least once too.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use cluster::proto::Stream;
 use flotilla_client::net::Undecoded;
 use futures_util::future::BoxFuture;
 use hash_maps::HashSet;
-use mqtt_codec::{PacketId, Publish};
+use mqtt_codec::{Acknowledgement, Packet, PacketId, Publish, QoS, ReasonCode};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -35,9 +38,9 @@ pub(super) struct Inbound<'a> {
     waiting: Vec<NewMessage>,
     /// The places of the waiting messages that a subscription has replayed.
     replays: Vec<usize>,
-    ids: Vec<PacketId>,
+    acks: Vec<Packet>,
     bytes: usize,
-    storing: Option<BoxFuture<'a, Vec<PacketId>>>,
+    storing: Option<BoxFuture<'a, Vec<Packet>>>,
     /// A message has found no room. It and all later ones stay unacknowledged.
     has_skipped: bool,
 }
@@ -59,7 +62,7 @@ impl<'a> Inbound<'a> {
             mirror,
             waiting: Vec::new(),
             replays: Vec::new(),
-            ids: Vec::new(),
+            acks: Vec::new(),
             bytes: 0,
             storing: None,
             has_skipped: false,
@@ -79,19 +82,23 @@ impl<'a> Inbound<'a> {
         self.storing.is_some() || self.waiting_count() > 0
     }
 
-    /// A refused message has only an id here, and one with QoS 0 has none.
+    /// A refused message has only an acknowledgement here, and one with QoS 0 has none.
     fn waiting_count(&self) -> usize {
-        self.waiting.len().max(self.ids.len())
+        self.waiting.len().max(self.acks.len())
     }
 
     /// Queues the acknowledgement of a message. False: the message has found no room.
-    fn queue_acknowledgement(&mut self, id: Option<PacketId>) -> bool {
+    fn queue_acknowledgement(&mut self, id: Option<PacketId>, qos: QoS) -> bool {
         self.has_skipped |= !self.has_room() && waits_for_disk(self.context);
         if self.has_skipped {
             let is_lost = id.is_none();
             self.context.health.counters.refused.increment(is_lost.into());
-        } else {
-            self.ids.extend(id);
+        } else if let Some(id) = id {
+            let ack = Acknowledgement::new(id, ReasonCode::Success);
+            self.acks.push(match qos {
+                QoS::ExactlyOnce => Packet::PubRec(ack),
+                _ => Packet::PubAck(ack),
+            });
         }
         !self.has_skipped
     }
@@ -99,7 +106,7 @@ impl<'a> Inbound<'a> {
     /// Drops a message that was not decoded. Without an acknowledgement, it would come first on
     /// every new connection.
     pub(super) fn refuse(&mut self, message: &Undecoded) {
-        if self.queue_acknowledgement(message.start.packet_id) {
+        if self.queue_acknowledgement(message.start.packet_id, message.start.qos) {
             note_refusal(
                 &self.context.health,
                 DROPPED,
@@ -110,7 +117,7 @@ impl<'a> Inbound<'a> {
     }
 
     pub(super) fn add(&mut self, publish: Publish, is_replay: bool) {
-        if !self.queue_acknowledgement(publish.packet_id) {
+        if !self.queue_acknowledgement(publish.packet_id, publish.qos) {
             return;
         }
         if is_replay {
@@ -121,7 +128,7 @@ impl<'a> Inbound<'a> {
         self.waiting.push(NewMessage {
             topic: self.settings.topics.to_local(publication.topic().as_str()),
             payload: publication.payload(),
-            qos: publish.qos as u8,
+            qos: publish.qos.min(QoS::AtLeastOnce) as u8,
             retain: publish.retain,
             expiry_s: publication.message_expiry_interval(),
             properties_wire: Some(publication.properties_wire()),
@@ -129,12 +136,12 @@ impl<'a> Inbound<'a> {
         });
     }
 
-    /// Waits until further messages are published, and returns their packet ids. It may be
+    /// Waits until further messages are published, and returns their acknowledgements. It may be
     /// cancelled.
-    pub(super) async fn stored(&mut self) -> Vec<PacketId> {
+    pub(super) async fn stored(&mut self) -> Vec<Packet> {
         if self.storing.is_none() && self.waiting_count() > 0 {
             let messages = std::mem::take(&mut self.waiting);
-            let ids = std::mem::take(&mut self.ids);
+            let acks = std::mem::take(&mut self.acks);
             let replays = std::mem::take(&mut self.replays);
             let context = self.context;
             let mirror = self.mirror;
@@ -151,22 +158,22 @@ impl<'a> Inbound<'a> {
                     .collect();
                 let news = without_known(context, mirror, outgoing, messages, &replays).await;
                 publish(context, mirror, news, &replayed).await;
-                ids
+                acks
             }));
             self.bytes = 0;
         }
-        let ids = wait_for(self.storing.as_mut()).await;
+        let acks = wait_for(self.storing.as_mut()).await;
         self.storing = None;
-        ids
+        acks
     }
 
     /// Publishes all that was received.
-    pub(super) async fn drain(&mut self) -> Vec<PacketId> {
-        let mut ids = Vec::new();
+    pub(super) async fn drain(&mut self) -> Vec<Packet> {
+        let mut acks = Vec::new();
         while self.is_busy() {
-            ids.extend(self.stored().await);
+            acks.extend(self.stored().await);
         }
-        ids
+        acks
     }
 }
 

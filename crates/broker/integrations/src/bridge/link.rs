@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::Deadline;
-use flotilla_client::net::{Accepted, Connection, Pings, describe, puback};
-use mqtt_codec::{Disconnect, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
+use flotilla_client::net::{Accepted, Connection, Pings, describe};
+use mqtt_codec::{Acknowledgement, Disconnect, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -147,8 +147,8 @@ impl<'a> Link<'a> {
                 let ping = self.pings.ping();
                 self.queue(&ping)?;
             }
-            stored = self.inbound.stored() => self.acknowledge(stored)?,
-            Some(packets) = requests.recv() => packets.iter().try_for_each(|packet| self.queue(packet))?,
+            stored = self.inbound.stored() => self.queue_all(&stored)?,
+            Some(packets) = requests.recv() => self.queue_all(&packets)?,
             Some(submission) = submissions.recv(), if may_send => self.outbound.begin(submission),
             moved = poll_fn(|cx| poll_io(connection, is_blocked, may_read(), cx)) => {
                 let broken =
@@ -234,7 +234,13 @@ impl<'a> Link<'a> {
 
     fn receive(&mut self, packet: Packet) -> Result<(), Failure> {
         match packet {
-            Packet::Publish(publish) if publish.qos != QoS::ExactlyOnce => self.receive_message(publish)?,
+            Packet::Publish(publish) => self.receive_message(publish)?,
+            Packet::PubRel(release) => {
+                self.queue(&Packet::PubComp(Acknowledgement::new(
+                    release.packet_id,
+                    ReasonCode::Success,
+                )))?;
+            }
             Packet::PingResp => self.pings.record_answer(),
             Packet::PubAck(ack) => self.outbound.acknowledged(&ack),
             Packet::SubAck(ack) if ack.packet_id.get() != PACKET_ID => {
@@ -290,8 +296,8 @@ impl<'a> Link<'a> {
             .map_err(|error| Failure::new(Kind::Blocked, format!("{error:#}")))
     }
 
-    fn acknowledge(&mut self, ids: Vec<PacketId>) -> Result<(), Failure> {
-        ids.into_iter().try_for_each(|id| self.queue(&puback(id)))
+    fn queue_all(&mut self, packets: &[Packet]) -> Result<(), Failure> {
+        packets.iter().try_for_each(|packet| self.queue(packet))
     }
 
     /// Publishes the state at the remote broker.
@@ -313,7 +319,7 @@ impl<'a> Link<'a> {
         let stored = timeout(END_TIMEOUT, self.inbound.drain())
             .await
             .unwrap_or_default();
-        if failure.is_none() && self.acknowledge(stored).is_ok() {
+        if failure.is_none() && self.queue_all(&stored).is_ok() {
             self.announce(b"0");
             let farewell = Packet::Disconnect(Disconnect::default());
             // Otherwise the will says the same.

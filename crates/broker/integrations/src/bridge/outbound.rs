@@ -122,7 +122,7 @@ impl<'a> Outbound<'a> {
 
     fn packet(&self, message: &Message, place: usize) -> Result<Packet, String> {
         let stored = &message.publication;
-        let retain = stored.retain && self.may_retain;
+        let retain = self.settings.is_state(message) && self.may_retain;
         let payload = match &self.settings.body {
             // A deletion has to stay empty.
             Some(body) if !(retain && stored.payload.is_empty()) => body.render(message)?.into(),
@@ -167,7 +167,7 @@ impl<'a> Outbound<'a> {
             return;
         };
         let message = &batch.submission.messages[place];
-        let is_retained = message.publication.retain && self.may_retain;
+        let is_retained = self.settings.is_state(message) && self.may_retain;
         let kind = match ack.reason_code {
             code if !code.is_error() => None,
             ReasonCode::TopicNameInvalid | ReasonCode::PayloadFormatInvalid | ReasonCode::PacketTooLarge => {

@@ -31,6 +31,7 @@ pub(super) struct Settings {
     pub(super) topics: Topics,
     pub(super) body: Option<Body>,
     pub(super) state_topic: Option<TopicName>,
+    pub(super) local_state_topic: String,
     pub(super) batch_max: usize,
     pub(super) in_flight_max: usize,
     pub(super) timeout: Duration,
@@ -39,9 +40,11 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Whether a message is sent despite its age. Its topic would keep an older value otherwise.
+    /// Whether a message sets the value of its remote topic. It is then sent despite its age.
     pub(super) fn is_state(&self, message: &Message) -> bool {
-        message.publication.retain && self.entry.passes_retain()
+        // Another local topic may have written the remote one since a dead letter has failed.
+        let is_doubtful = message.is_requeued() && !self.topics.are_distinct();
+        message.publication.retain && self.entry.passes_retain() && message.may_retain() && !is_doubtful
     }
 
     /// Whether a message is beyond `age_max`. `connected_at_ms` is the start of the connection.
@@ -95,12 +98,23 @@ impl Settings {
             state_topic: state_topic
                 .transpose()
                 .map_err(|error| ("state_topic", error.to_string()))?,
+            local_state_topic: local_state_topic_of(name, entry)?,
             batch_max: or_default(entry.batch_max, BATCH_MESSAGES),
             in_flight_max: or_default(entry.in_flight_max, in_flight),
             timeout: entry.timeout.get(),
             entry: entry.clone(),
         })
     }
+}
+
+fn local_state_topic_of(name: &str, entry: &Integration) -> Result<String, Mistake> {
+    let default = format!("$SYS/broker/connection/{name}/state");
+    let topic = entry.local_state_topic.clone().unwrap_or(default);
+    if TopicName::parse(topic.as_str().into()).is_ok_and(|topic| !topic.is_reserved()) {
+        return Ok(topic);
+    }
+    let text = "must be a topic without wildcards, and outside of `$SYS`";
+    Err(("local_state_topic", text.to_owned()))
 }
 
 fn remote_of(address: Address, entry: &Integration) -> Result<Target, Mistake> {

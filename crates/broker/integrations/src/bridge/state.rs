@@ -36,20 +36,20 @@ impl State {
 }
 
 /// Records each change, and at last that the bridge is disconnected.
-pub(super) async fn record(mut current: watch::Receiver<State>, context: &Context) {
+pub(super) async fn record(mut current: watch::Receiver<State>, topic: &str, context: &Context) {
     let Some(stream) = &context.stream else { return };
     let mut recorded = State::of(context);
     let following = async {
         loop {
             let state = current.borrow_and_update().clone();
-            if !catch_up(&mut recorded, state, stream, context).await {
+            if !catch_up(&mut recorded, state, topic, stream, context).await {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
             match timeout(CHECK_INTERVAL, current.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return,
-                Err(_) => read_back(&mut recorded, stream, context).await,
+                Err(_) => read_back(&mut recorded, topic, context).await,
             }
         }
     };
@@ -61,28 +61,27 @@ pub(super) async fn record(mut current: watch::Receiver<State>, context: &Contex
     // The next runner sets it again.
     let _ = timeout(
         LAST_RECORD_TIMEOUT,
-        catch_up(&mut recorded, last, stream, context),
+        catch_up(&mut recorded, last, topic, stream, context),
     )
     .await;
 }
 
 /// Replaces the recorded state of the connection by the one that the state topic retains.
-async fn read_back(recorded: &mut State, stream: &Stream, context: &Context) {
+async fn read_back(recorded: &mut State, topic: &str, context: &Context) {
     let shards = context.operator.cluster().shards();
-    if let Ok([message]) = shards.retained(&topic_of(stream), 1).await.as_deref() {
+    if let Ok([message]) = shards.retained(topic, 1).await.as_deref() {
         recorded.is_connected = recorded.is_connected.map(|_| message.payload == "1");
     }
 }
 
-fn topic_of(stream: &Stream) -> String {
-    format!(
-        "$SYS/broker/connection/{}/state",
-        stream.integration().unwrap_or_default()
-    )
-}
-
 /// False: it has to be repeated.
-async fn catch_up(recorded: &mut State, state: State, stream: &Stream, context: &Context) -> bool {
+async fn catch_up(
+    recorded: &mut State,
+    state: State,
+    topic: &str,
+    stream: &Stream,
+    context: &Context,
+) -> bool {
     if recorded.remote_filters != state.remote_filters {
         let filters = state.remote_filters.clone();
         let streams = context.operator.cluster().streams();
@@ -97,7 +96,7 @@ async fn catch_up(recorded: &mut State, state: State, stream: &Stream, context: 
     }
     if recorded.is_connected != state.is_connected {
         let message = NewMessage {
-            topic: topic_of(stream),
+            topic: topic.to_owned(),
             payload: Bytes::from_static(if state.is_connected == Some(true) {
                 b"1"
             } else {

@@ -115,6 +115,13 @@ impl Topics {
             .count()
     }
 
+    /// Whether the bridge subscribes to a message's remote topic, and publishes it on the same local one.
+    pub(super) fn is_two_way(&self, message: &Message) -> bool {
+        self.outgoing(message).is_ok_and(|remote| {
+            self.subscriptions_for(&remote) > 0 && self.to_local(remote.as_str()) == message.publication.topic
+        })
+    }
+
     /// The filters of `subscribe` that get retained messages. Shared subscriptions get none.
     pub(super) fn replayed_filters(&self) -> Vec<String> {
         let unshared = self

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use broker::operator::{Feed, NewMessage, Outcome as Published};
-use cluster::proto::{DeadLetter, StreamRecord};
+use cluster::proto::{Arrival, DeadLetter, StreamRecord};
 
 use super::{Record, Skip, letters};
 use crate::failure::{Failure, Kind};
@@ -180,6 +180,12 @@ impl OpenRow<'_> {
             Err(Skip::Unfit(_)) => letters::of_record(self.record, now_ms),
             Err(Skip::TooOld(_)) => return None,
         };
+        // Later records of its batch are published by now. A requeue has to see them as newer.
+        stored.arrival.get_or_insert(Arrival {
+            origin: 0,
+            offset: self.record.offset(),
+            at_ms: self.record.read_ms,
+        });
         context.operator.cluster().shards().stamp(&mut stored);
         let failure = DeadLetter {
             offset: self.record.offset(),

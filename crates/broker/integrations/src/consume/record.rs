@@ -27,10 +27,6 @@ pub struct Record {
     /// The record's timestamp in milliseconds since the Unix epoch, if it has one.
     pub(crate) time_ms: Option<u64>,
     /// The date at which it was read, in the same form.
-    #[cfg_attr(
-        not(feature = "kafka"),
-        expect(dead_code, reason = "only Kafka loses records")
-    )]
     pub(crate) read_ms: u64,
     /// Its topic is that in the log, and its properties are the record's headers.
     pub(super) message: Message,

@@ -233,14 +233,18 @@ impl Bridge {
             .topic
             .clone()
             .or_else(|| self.client_id.as_deref().map(state_of));
-        let topic = topic.filter(|topic| TopicName::parse(topic.as_str().into()).is_ok());
-        if topic != Some(state_of(name)) {
-            let text = format!("the bridge's state is published here to `{}`", state_of(name));
-            findings.note(&self.place, "connection", text);
+        let topic = topic.and_then(|topic| TopicName::parse(topic.into()).ok());
+        match &topic {
+            Some(topic) if !topic.is_reserved() => lines.set("local_state_topic", topic.as_str()),
+            _ => {
+                let severity = topic.as_ref().map_or(Severity::Note, |_| Severity::Warning);
+                let text = format!("the bridge's state is published here to `{}`", state_of(name));
+                findings.add(severity, &self.place, "connection", text);
+            }
         }
         match topic {
             _ if notifications.is_local_only => {}
-            Some(topic) => lines.set("state_topic", topic),
+            Some(topic) => lines.set("state_topic", topic.as_str()),
             None => {
                 let severity = notifications.is_on.map_or(Severity::Note, |_| Severity::Warning);
                 let text = "the remote broker does not get the bridge's state, since that topic depends on \

@@ -1,6 +1,8 @@
 //! The terms on which integrations publish in this cluster, and set records aside.
 
+use cluster::StreamError;
 use cluster::proto::{DeadLetter, Fence, Stream, StreamRecord};
+use futures_util::future::join_all;
 
 use super::{Operator, Outcome};
 use crate::limits::capacity::memory_budget;
@@ -8,7 +10,12 @@ use crate::limits::decision::NotStored;
 use crate::limits::refusal::Limited;
 use crate::observe::cause::Cause;
 use crate::routing::distribute::RoutingResult;
+use crate::routing::mailbox::LiveMessage;
+use crate::routing::message::to_stored;
 use crate::routing::untaken::Uptake;
+
+/// The publisher that a bridge sees for a retained message that an operator has deleted.
+pub const DELETING_PUBLISHER: &str = "$operator";
 
 /// The kind of an integration that publishes here. It decides which refusals are worth a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,6 +85,29 @@ impl Operator {
     /// The memory that this node may use, in bytes.
     pub fn memory_budget(&self) -> u64 {
         memory_budget(&self.node.config)
+    }
+
+    /// Gives the deletions among these retained messages to the bridges that subscribe at their remote
+    /// broker. Its values would come back at the next connect otherwise.
+    pub(super) async fn tell_bridges(&self, messages: &[Option<LiveMessage>]) -> Result<(), StreamError> {
+        let streams = self.cluster().streams();
+        let mut inserts = Vec::new();
+        for deletion in messages.iter().flatten() {
+            if deletion.publication.payload_len() > 0 {
+                continue;
+            }
+            let stored = to_stored(deletion, DELETING_PUBLISHER);
+            let mut bridges = streams.declared_for(&stored.topic);
+            bridges.retain(|stream| !stream.remote_filters.is_empty());
+            for bridge in bridges {
+                let records = vec![cluster::record_of(&stored, self.now_ms())];
+                inserts.push(async move { streams.insert(&bridge, records).await });
+            }
+        }
+        // A full backlog drops a deletion like any message. Deleting has to work without room.
+        let mut results = join_all(inserts).await;
+        results.retain(|result| !matches!(result, Err(StreamError::Conflict(_))));
+        results.into_iter().collect()
     }
 
     /// Stores messages from another system as dead letters, all or none. `Refused` means that they have no

@@ -40,7 +40,7 @@ fn typical_bridge_is_converted_completely() {
          cleansession false\n\
          start_type automatic\n",
     );
-    assert_eq!(findings.worst(), Some(Severity::Note), "{findings}");
+    assert!(findings.worst() <= Some(Severity::Note), "{findings}");
     let [password] = &output.files[..] else {
         panic!("{:?}", output.files)
     };
@@ -64,6 +64,7 @@ fn typical_bridge_is_converted_completely() {
         packet_size_max: "128KiB".parse().unwrap(),
         keep_alive: "30s".parse().unwrap(),
         state_topic: Some("$SYS/broker/connection/site-7/state".to_owned()),
+        local_state_topic: Some("$SYS/broker/connection/site-7/state".to_owned()),
         ..Integration::default()
     };
     assert_eq!(read(&folder, output).integrations["centre"], expected);
@@ -240,15 +241,23 @@ fn bridges_get_valid_names_and_addresses() {
 
 #[test]
 fn state_topic_follows_the_notification_options() {
-    for (options, expected) in [
-        ("", None),
-        ("notification_topic up\n", Some("up")),
-        ("clientid c\n", Some("$SYS/broker/connection/c/state")),
-        ("clientid c\nnotifications false\n", None),
-        ("clientid c\nnotifications_local_only true\n", None),
+    let of_id = Some("$SYS/broker/connection/c/state");
+    for (options, local, remote) in [
+        ("", None, None),
+        ("notification_topic up\n", Some("up"), Some("up")),
+        (
+            "notification_topic up\nnotifications_local_only true\n",
+            Some("up"),
+            None,
+        ),
+        ("notification_topic $SYS/up\n", None, Some("$SYS/up")),
+        ("clientid c\n", of_id, of_id),
+        ("clientid c\nnotifications false\n", None, None),
+        ("clientid c\nnotifications_local_only true\n", of_id, None),
     ] {
         let (bridge, _) = bridge(&format!("topic #\n{options}"));
-        assert_eq!(bridge.state_topic.as_deref(), expected, "{options}");
+        assert_eq!(bridge.state_topic.as_deref(), remote, "{options}");
+        assert_eq!(bridge.local_state_topic.as_deref(), local, "{options}");
     }
     let (_, findings) = bridge("topic #\nnotifications true\n");
     assert_eq!(lines(&findings, Severity::Warning), [1], "{findings}");
