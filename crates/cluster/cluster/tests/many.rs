@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cluster::proto::{
-    Append, Barrier, DeclareStream, ForwardMessage, HelloRequest, Introduction, Retain, ShardCommand,
+    Append, Barrier, DeclareStream, ForwardMessage, HelloRequest, Introduction, Owner, Retain, ShardCommand,
     call_request, call_response, failed::Reason, shard_command::Command, shard_response::Response,
 };
 use cluster::{
-    Cluster, Epoch, Fetch, LeaveTerms, LogIndex, PeerConfig, ProposeError, ShardId, StartError, Unannounced,
+    Cluster, Epoch, Fetch, KickedBy, LeaveTerms, LogIndex, NodeId, PeerConfig, PreviousConnection,
+    ProposeError, ShardId, StartError, Unannounced,
 };
 use transport::{Channel, PeerError, Peers};
 
@@ -168,6 +169,10 @@ async fn a_cut_off_node_stops_serving_and_rejoins() {
     let cut_off = || !nodes[0].cluster.is_ready() && nodes[0].notes.fenced.load(Ordering::Relaxed) > 0;
     wait_for("the cut-off node stops serving", cut_off).await;
     assert!(!nodes[0].cluster.may_acknowledge());
+    // It cannot tell whether a node has joined meanwhile.
+    let unknown = NodeId(u64::MAX);
+    let previous = kick(&nodes[0].cluster, unknown).await;
+    assert_eq!(previous, PreviousConnection::MayBeOpen);
 
     // The other nodes continue, and take over the session.
     let taken = connect(&nodes[1].cluster, "cut-off").await;
@@ -187,6 +192,48 @@ async fn a_cut_off_node_stops_serving_and_rejoins() {
     );
     let back = connect(&nodes[0].cluster, "cut-off").await;
     assert!(back.epoch > taken.epoch);
+    let previous = kick(&nodes[0].cluster, unknown).await;
+    assert_eq!(previous, PreviousConnection::NodeDown);
+}
+
+async fn kick(cluster: &Cluster, node: NodeId) -> PreviousConnection {
+    let owner = Owner {
+        node: node.0,
+        ..Owner::default()
+    };
+    let sessions = cluster.sessions();
+    sessions.kick(&owner, "client", KickedBy::Operator).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_just_restarted_is_asked_to_close_its_connection() {
+    let fleet = Fleet::new(3);
+    let mut nodes = fleet.form().await;
+    let stopped = nodes.remove(0);
+    let id = stopped.cluster.node_id();
+    stopped.cluster.shutdown().await;
+    drop(stopped.cluster);
+    let asking = &nodes[0].cluster;
+    assert_ne!(kick(asking, id).await, PreviousConnection::MayBeOpen);
+
+    // These calls keep the transport in its back-off, in which it repeats the refusal.
+    let calling = async {
+        loop {
+            kick(asking, id).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let back = tokio::select! {
+        back = fleet.start_in(1, stopped.dir) => back,
+        () = calling => unreachable!(),
+    };
+    back.notes.kicked.lock().clear();
+    let previous = kick(asking, id).await;
+    let is_asked = !back.notes.kicked.lock().is_empty();
+    assert!(
+        is_asked || previous == PreviousConnection::NodeDown,
+        "{previous:?}"
+    );
 }
 
 fn destinations_know_it_is_down(one: &cluster::Cluster, other: &cluster::Cluster) -> bool {

@@ -17,7 +17,7 @@ use crate::peers::Peer;
 
 /// The two routes to connect to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route {
+pub(crate) enum Route {
     /// Resolve the name in the peer's address (`host:port`).
     Named,
     /// Use the IP address that the peer last connected from.
@@ -123,7 +123,7 @@ impl Peer {
 
     /// Connects to the peer. Starts again if the peer is seen at a new IP address, since the old
     /// one may never answer.
-    async fn dial(&self, carries_signals: bool) -> Result<(Channel, Route), PeerError> {
+    pub(crate) async fn dial(&self, carries_signals: bool) -> Result<(Channel, Route), PeerError> {
         loop {
             let moved = self.moved.notified();
             tokio::select! {

@@ -33,7 +33,7 @@ pub enum PeerError {
 }
 
 impl PeerError {
-    /// Whether no process listens at the peer's address, so that all its connections are closed.
+    /// Whether no process listened at the peer's address at the last attempt to connect.
     pub fn is_connection_refused(&self) -> bool {
         matches!(self, PeerError::NotRunning(_))
     }

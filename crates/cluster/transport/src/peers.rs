@@ -126,6 +126,8 @@ pub(crate) struct Node {
     lanes: Vec<Arc<OutgoingLane>>,
     /// Permit to send a snapshot, one at a time.
     snapshots: Arc<Semaphore>,
+    /// The start of the last attempt of `has_exited`, and whether it was refused.
+    last_probe: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 /// The data of a node that its streams share.
@@ -316,6 +318,23 @@ impl Peers {
             return Err(PeerError::Busy);
         }
         self.call(node, channel, body, within).await
+    }
+
+    /// Whether a node's host refuses a connection that is opened from now on. The error of a call may
+    /// be that of an earlier attempt, and so predate a restart. Waiting callers share one attempt.
+    pub async fn has_exited(&self, node: NodeId) -> bool {
+        let asked = Instant::now();
+        let Some(node) = self.node(node) else { return false };
+        let mut last_probe = node.last_probe.lock().await;
+        if let Some((begun, is_refused)) = *last_probe
+            && begun > asked
+        {
+            return is_refused;
+        }
+        let begun = Instant::now();
+        let is_refused = matches!(node.peer.dial(true).await, Err(PeerError::NotRunning(_)));
+        *last_probe = Some((begun, is_refused));
+        is_refused
     }
 
     /// Records the round trip of the link to a node, which extends the deadlines of calls.
@@ -535,6 +554,7 @@ impl Node {
             round_trip_us: AtomicU64::new(0),
             lanes: (0..LANES).map(OutgoingLane::new).collect(),
             snapshots: Arc::new(Semaphore::new(1)),
+            last_probe: tokio::sync::Mutex::default(),
         }
     }
 

@@ -62,7 +62,9 @@ impl Sessions {
         let begun = Instant::now();
         let limit = takeover_timeout(self.meta.agreed().down_after);
         let check = || async {
-            if !self.meta.is_live(node) {
+            // A node serves only once the live members have applied its join, or have to before they
+            // serve again. So only a node that serves can tell that the other one has not returned.
+            if self.local.lease.serves() && !self.meta.is_live(node) {
                 return Some(PreviousConnection::NodeDown);
             }
             if !self.local.lease.is_held() {
@@ -85,8 +87,8 @@ impl Sessions {
         let attempt = || async {
             match peers.ask_in_turn(node, question.clone()).await {
                 Ok(kicked) => Some(kicked.address),
-                // The process has exited, and its connections with it.
-                Err(error) if error.is_connection_refused() => Some(String::new()),
+                // An exit closes all connections, but the node may have restarted since this refusal.
+                Err(error) if error.is_connection_refused() => peers.has_exited(node).await.then(String::new),
                 Err(_) => None,
             }
         };

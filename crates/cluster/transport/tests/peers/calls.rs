@@ -89,7 +89,7 @@ async fn a_call_to_a_silent_peer_ends_at_its_deadline() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_fail_fast_until_the_peer_is_running() {
     let net = MemoryNet::default();
     let peers = peers(Arc::new(net.at("one:1")));
@@ -100,8 +100,12 @@ async fn calls_fail_fast_until_the_peer_is_running() {
         .unwrap_err();
     assert!(matches!(failed, PeerError::NotRunning(_)), "{failed}");
     assert!(failed.is_harmless());
+    assert!(peers.has_exited(NodeId(2)).await);
     let fake = Fake::new(NodeId(2));
     let _server = Running::start(&net.at("two:1"), "two:1", &fake, &Received::new()).await;
+    let repeated = peers.call(NodeId(2), Channel::Signals, question(1), AMPLE).await;
+    assert_eq!(repeated, Err(failed));
+    assert!(!peers.has_exited(NodeId(2)).await, "the refusal is out of date");
     let answered = tokio::time::timeout(AMPLE, async {
         loop {
             if let Ok(answered) = peers.call(NodeId(2), Channel::Signals, question(2), AMPLE).await {
