@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT, Transport};
+use harness::{Client, Cluster, ClusterOptions, ConnectOptions, Cut, LIMIT, Message, Transport};
 use mqtt_codec::ReasonCode;
 use test_cluster::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -89,7 +89,23 @@ async fn an_ended_stream_is_answered_only_if_it_closes_no_connection() -> Result
             "{listener:?} got no CONNACK"
         );
     }
-    Ok(())
+    an_unused_client_id_leaves_no_will(&cluster).await
+}
+
+/// The device may be online under its next random id, which the shard cannot relate to this one.
+async fn an_unused_client_id_leaves_no_will(cluster: &Cluster) -> Result<()> {
+    let mut watcher = client(cluster, 1, "watcher").await?;
+    subscribe(&mut watcher, "state", 1).await?;
+    let options = ConnectOptions::v311("random").will(Message::new("state", "offline").qos(1).retain());
+    cluster.pause(0)?;
+    let mut stream = open(cluster, Listener::Tcp).await?;
+    stream.write_all(&options.encode()).await?;
+    stream.shutdown().await?;
+    cluster.resume(0)?;
+    let _ = timeout(LIMIT, stream.read_to_end(&mut Vec::new())).await?;
+    // A client's messages follow its earlier will.
+    publish(&mut client(cluster, 0, "random").await?, "state", "online", 1).await?;
+    expect_text(&mut watcher, "online").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -95,9 +95,16 @@ impl<S: Stream> PendingConnection<'_, S> {
             self.register(contender, &mut connect, Epoch(connected.epoch), persistent)?;
         attachment.has_will = connect.will.is_some();
         attachment.has_will_grace = connect.will.as_ref().is_some_and(|will| will.has_grace);
-        if asks_service
-            && let Err(refusal) = Box::pin(self.ask_after_acquiring(&mut connect, &connected)).await
-        {
+        let mut checked = Ok(());
+        if asks_service {
+            checked = Box::pin(self.ask_after_acquiring(&mut connect, &connected)).await;
+        }
+        // A client that has given up may be online under another id, so it leaves no will. Resuming a
+        // session may have cancelled an earlier will, though, for which this one stands in.
+        if checked.is_ok() && connect.will.is_some() && !connected.session_present {
+            checked = self.check_still_open();
+        }
+        if let Err(refusal) = checked {
             // A will with a grace has replaced the earlier one, so it has to stay.
             if connect.will.as_ref().is_none_or(|will| will.stored.grace_s == 0) {
                 attachment.suppress_will();
@@ -115,7 +122,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             node.cluster
                 .shards()
                 .attach(client, Epoch(connected.epoch), mailbox);
-            await_routes(node, &connected).await;
+            await_routes(node, client, &connected).await;
         }
         // Users, rules or limits that were reloaded in the meantime are not applied to this
         // connection yet.
@@ -586,12 +593,13 @@ impl<S: Stream> PendingConnection<'_, S> {
 }
 
 /// Delays the CONNACK of a resumed session until the other nodes send its messages here.
-async fn await_routes(node: &Node, connected: &Connected) {
+async fn await_routes(node: &Node, client: &str, connected: &Connected) {
     if node.cluster.is_alone() || connected.subscriptions.is_empty() {
         return;
     }
     let stored = connected.subscriptions.iter();
     let filters: Vec<&str> = stored.map(|subscription| subscription.filter.as_str()).collect();
+    node.admit_resumed_routes(client, &filters);
     // Boxed, so that other CONNECTs do not carry its state.
     Box::pin(node.cluster.routes().resumed(&filters)).await;
 }

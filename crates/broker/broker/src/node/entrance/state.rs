@@ -20,6 +20,8 @@ const PACE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// length. Workers and devices must get in to empty their backlogs.
 const SMALL_SUBSCRIPTIONS_MAX: usize = 100;
 const SMALL_FILTER_BYTES: usize = 256;
+/// A session whose client id and user name have up to this length passes also during a burst.
+const SMALL_NAMES_BYTES: usize = 1024;
 /// Routes may take this much of a resource even when it is exhausted, whatever else has filled it.
 const ROUTE_BYTES_KEPT: u64 = 1 << 20;
 
@@ -71,8 +73,20 @@ impl Node {
         self.cluster
             .room()
             .charge(Size::new(logged, 2 * name_bytes as u64));
-        let short = if is_persistent { self.refuses_state() } else { None };
+        // The shards' queues of CONNECTs pace small sessions, so a burst of others keeps none out.
+        let short = match (is_persistent, name_bytes) {
+            (false, _) => None,
+            (true, ..=SMALL_NAMES_BYTES) => self.lacks_for_state(),
+            (true, _) => self.refuses_state(),
+        };
         quota.ask(&self.cluster, sessions_max, tenant, short)
+    }
+
+    /// Charges the routes to this node of a resumed session. They are never refused: its client has
+    /// to get in to empty its queue.
+    pub(crate) fn admit_resumed_routes(&self, client: &str, filters: &[&str]) {
+        let costs = filters.iter().map(|filter| Item::route_cost(filter, client));
+        self.cluster.room().charge(costs.sum());
     }
 
     /// Admits a new subscription of a connected client, which has `existing` ones and is adding
@@ -191,5 +205,26 @@ impl Node {
     /// whole, also if a quota is lower by now.
     pub(crate) async fn admit_restored(&self, size: Size) -> Result<(), Resource> {
         self.cluster.room().admit(size).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_keeps_out_only_sessions_with_long_names() {
+        let (_files, node) = crate::testing::node().await;
+        // The pace has no limit until the first report.
+        let burst = async {
+            while node.cluster.room().overdrawn().is_none() {
+                node.cluster.room().charge(Size::new(1 << 48, 0));
+                tokio::time::sleep(PACE_CHECK_INTERVAL).await;
+            }
+        };
+        let charged = tokio::time::timeout(Duration::from_secs(30), burst).await;
+        charged.expect("the pace is overdrawn");
+        assert!(node.admit_session(None, true, 20).await.is_ok());
+        assert!(node.admit_session(None, true, 20_000).await.is_err());
     }
 }
