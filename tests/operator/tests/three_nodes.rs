@@ -99,6 +99,18 @@ async fn every_node_answers_for_the_whole_cluster() {
         .expect_disconnect(ReasonCode::AdministrativeAction)
         .await
         .unwrap();
+
+    // The end of the session does not look like a takeover, through whichever node it comes.
+    for node in cluster.all() {
+        let options = ConnectOptions::v5(format!("ended-{node}")).persistent();
+        let mut client = Client::connect(cluster.mqtt_addr(0), options).await.unwrap();
+        let is_known = async || api(node).get(&format!("/api/v1/clients/ended-{node}")).is_ok();
+        wait_for(is_known, Duration::from_secs(20)).await.unwrap();
+        let command = format!("clients disconnect ended-{node} --end-session");
+        harness::ctl(cluster.admin_addr(node), &command, "").unwrap();
+        let told = client.expect_disconnect(ReasonCode::AdministrativeAction);
+        told.await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -256,11 +256,8 @@ impl Operator {
         let cluster = &self.node.cluster;
         let session = cluster.ops().session(client, 0).await;
         let session = session.map_err(|_| ProposeError::NoQuorum)?;
-        if end_session {
-            if session.is_none() {
-                return Ok(Disconnected::Unknown);
-            }
-            cluster.sessions().end_session(client).await?;
+        if end_session && session.is_none() {
+            return Ok(Disconnected::Unknown);
         }
         // The local connection may be newer than the queried replica.
         let here = self
@@ -280,11 +277,12 @@ impl Operator {
             Some(_) => return Ok(Disconnected::NotConnected),
             None => return Ok(Disconnected::Unknown),
         }
-        Ok(if end_session {
-            Disconnected::Ended
-        } else {
-            Disconnected::Told
-        })
+        if !end_session {
+            return Ok(Disconnected::Told);
+        }
+        // This comes last, because a connection that loses its session is closed as taken over.
+        cluster.sessions().end_session(client).await?;
+        Ok(Disconnected::Ended)
     }
 }
 
