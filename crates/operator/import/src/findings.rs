@@ -2,6 +2,7 @@
 //! lines.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +45,11 @@ pub(super) struct Finding {
 
 /// All findings of an import. Lines with the same message share one finding.
 #[derive(Debug, Default)]
-pub(super) struct Findings(Vec<Finding>);
+pub(super) struct Findings {
+    list: Vec<Finding>,
+    /// The position of each finding in `list`, by its severity and text.
+    positions: BTreeMap<(Severity, String), usize>,
+}
 
 impl SourceLine {
     pub(super) fn new(file: &Path, line: usize) -> Self {
@@ -94,20 +99,17 @@ impl Findings {
     /// Adds a line to the finding with this severity and text, or creates the finding.
     pub(super) fn add(&mut self, severity: Severity, place: &SourceLine, key: &str, text: impl Into<String>) {
         let text = text.into();
-        let is_same = |finding: &&mut Finding| finding.severity == severity && finding.text == text;
-        let finding = match self.0.iter_mut().find(is_same) {
-            Some(finding) => finding,
-            None => {
-                self.0.push(Finding {
-                    severity,
-                    places: Vec::new(),
-                    keys: Vec::new(),
-                    text,
-                });
-                let last = self.0.len() - 1;
-                &mut self.0[last]
-            }
-        };
+        let next = self.list.len();
+        let position = *self.positions.entry((severity, text.clone())).or_insert(next);
+        if position == next {
+            self.list.push(Finding {
+                severity,
+                places: Vec::new(),
+                keys: Vec::new(),
+                text,
+            });
+        }
+        let finding = &mut self.list[position];
         // Lines are added in order, so a repeated one is the last.
         if finding.places.last() != Some(place) {
             finding.places.push(place.clone());
@@ -133,12 +135,12 @@ impl Findings {
 
     /// The highest severity found.
     pub(super) fn worst(&self) -> Option<Severity> {
-        self.0.iter().map(|finding| finding.severity).max()
+        self.list.iter().map(|finding| finding.severity).max()
     }
 
     #[cfg(test)]
     pub(super) fn iter(&self) -> impl Iterator<Item = &Finding> {
-        self.0.iter()
+        self.list.iter()
     }
 }
 
@@ -199,7 +201,7 @@ impl fmt::Display for SourceLine {
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The most serious ones come first.
-        let mut sorted: Vec<&Finding> = self.0.iter().collect();
+        let mut sorted: Vec<&Finding> = self.list.iter().collect();
         sorted.sort_by_key(|finding| Reverse(finding.severity));
         sorted.iter().try_for_each(|finding| writeln!(f, "{finding}"))
     }

@@ -137,10 +137,12 @@ pub(super) fn import(
     let mut file: File = serde_json::from_str(&text).with_context(advice)?;
     let fills_names = version.map_or(file.change_index.is_some(), |version| version >= VERSION_2_1);
     let mut users = Vec::new();
+    let mut user_lines = BTreeMap::new();
     let mut lines = LineFinder::new(&text);
     for client in &file.clients {
         let name = &client.username;
         let place = SourceLine::new(path, lines.find(&client.username));
+        user_lines.insert(name.as_str(), place.line);
         match client.hash() {
             Ok(hash) => users.push(User::new(name, hash, &place)),
             Err(problem) => findings.warning(&place, name, problem),
@@ -157,7 +159,9 @@ pub(super) fn import(
         role.check(fills_names, &place, findings);
     }
     let rules = file.rules(&mut |name, problem| {
-        let line = LineFinder::new(&text).find(name);
+        // The only other name is that of the anonymous group.
+        let line = user_lines.get(name).copied();
+        let line = line.unwrap_or_else(|| LineFinder::new(&text).find(name));
         findings.error(&SourceLine::new(path, line), name, problem);
     });
     findings.note(

@@ -155,6 +155,17 @@ fn denials_without_an_equivalent_are_errors() {
 }
 
 #[test]
+fn each_user_that_rules_cannot_name_is_reported_at_its_line() {
+    let user = |number| format!(r#"{{"username": "a\"{number}", "clientid": "c"}}"#);
+    let users: Vec<String> = (1..=1000).map(user).collect();
+    let findings = imported(&format!(r#"{{"clients": [{}]}}"#, users.join(",\n"))).1;
+    let errors = findings.iter().filter(|one| one.severity == Severity::Error);
+    let mut lines: Vec<usize> = errors.map(|error| error.places[0].line).collect();
+    lines.sort_unstable();
+    assert_eq!(lines, Vec::from_iter(1..=1000));
+}
+
+#[test]
 fn an_unknown_field_is_an_error_in_any_object() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("dynamic-security.json");
