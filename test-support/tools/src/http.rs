@@ -51,10 +51,8 @@ fn send_with_token(
         return Ok((status, answer));
     }
     let reason = io::read_to_string(answer)?;
-    let file = reason
-        .trim_end()
-        .split_once("the token in ")
-        .map(|(_, file)| file);
+    // The text ends with the file's absolute path.
+    let file = reason.find(" /").map(|at| reason[at..].trim());
     let Some(file) = file.filter(|file| file.ends_with("/API_TOKEN")) else {
         return Ok((status, Box::new(io::Cursor::new(reason))));
     };
