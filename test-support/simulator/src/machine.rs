@@ -19,7 +19,8 @@ use cluster::{
 use futures_util::future::BoxFuture;
 use integrations::{Definition, Integrations};
 use parking_lot::Mutex;
-use storage::{Files, LogOptions, OnFatal, SimulatedDisk, Turn, Writing};
+use simulated_disk::SimulatedDisk;
+use storage::{Files, LogOptions, OnFatal, Turn, Writing};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use turmoil::net::TcpListener;
@@ -226,7 +227,7 @@ impl Machine {
             writing: Writing::at_once(),
             ..LogOptions::default()
         };
-        let files = Files::Simulated(self.disk.lock().clone());
+        let files = Files::from(&*self.disk.lock());
         SurvivingDisk::open_on(&files, Path::new(DATA_DIR), options)?
             .recover(&[])
             .map(drop)
@@ -234,7 +235,7 @@ impl Machine {
 
     /// Stores the bodies as layout 2 did, while the node is not running. Returns their number.
     pub(crate) fn revert_to_layout_2(&self) -> anyhow::Result<usize> {
-        let files = Files::Simulated(self.disk.lock().clone());
+        let files = Files::from(&*self.disk.lock());
         layout_2::revert(&files, Path::new(DATA_DIR))
     }
 
@@ -400,7 +401,7 @@ impl Machine {
         let failure = self.failure.clone();
         let sync_us = self.sync_us.clone();
         cluster::Config {
-            files: Files::Simulated(self.disk.lock().clone()),
+            files: Files::from(&*self.disk.lock()),
             writing: Writing::Turns(Arc::new(move |turn: Turn| {
                 let (sync_us, begun) = (sync_us.clone(), Instant::now());
                 let left = move || {

@@ -12,7 +12,8 @@ use broker::config::Config;
 use cluster::{Clock, Cluster, Observer, SystemClock};
 use harness::{Client, ConnectOptions, LIMIT, Message, wait_for};
 use mqtt_codec::ReasonCode;
-use storage::{Files, SimulatedDisk};
+use simulated_disk::SimulatedDisk;
+use storage::Files;
 
 /// Buffer between a client and the node in bytes.
 const PIPE_BYTES: usize = 64 << 10;
@@ -22,7 +23,7 @@ async fn start(disk: &SimulatedDisk) -> Result<Broker> {
     config.listeners.clear();
     config.node.data_dir = PathBuf::from("/data");
     config.storage.shards = Some(2);
-    let files = Files::Simulated(disk.clone());
+    let files = Files::from(disk);
     let open = move |config, clock: Arc<dyn Clock>, observer: Arc<dyn Observer>| {
         Cluster::start(cluster::Config { files, ..config }, clock, observer)
     };

@@ -152,7 +152,7 @@ impl StorageError {
     }
 
     /// Converts an operating system error about a file.
-    pub(crate) fn of_file(path: &Path, source: io::Error) -> Self {
+    pub fn of_file(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();
         if is_full(&source) {
             Self::NoSpace { path }

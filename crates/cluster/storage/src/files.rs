@@ -6,13 +6,13 @@ use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{StatVfs, statvfs};
 use tracing::info;
 
-use crate::simulated::{Mounted, SimulatedDisk, SimulatedLock};
-use crate::{DiskSpace, StorageError};
+use crate::{DiskSpace, Lock, MountedDisk, StorageError, TestDisk};
 
 /// Access for the node's own user only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -29,7 +29,7 @@ pub enum Files {
     #[default]
     Real,
     /// Files in memory. Unsynced data may be lost when the simulated machine crashes.
-    Simulated(SimulatedDisk),
+    Simulated(Arc<dyn TestDisk>),
 }
 
 impl Files {
@@ -46,14 +46,7 @@ impl Files {
 #[derive(Clone, Debug)]
 pub(crate) enum Mount {
     Real,
-    Simulated(Mounted),
-}
-
-/// A lock that is held until the value is dropped or the process ends.
-#[derive(Debug)]
-pub(crate) enum Lock {
-    Real(#[expect(dead_code, reason = "held, not read")] File),
-    Simulated(#[expect(dead_code, reason = "held, not read")] SimulatedLock),
+    Simulated(Arc<dyn MountedDisk>),
 }
 
 impl Mount {
@@ -212,12 +205,12 @@ impl Mount {
                 options.create(true).write(true).truncate(false).mode(FILE_MODE);
                 let file = options.open(path).map_err(failed(path))?;
                 match file.try_lock() {
-                    Ok(()) => Ok(Lock::Real(file)),
+                    Ok(()) => Ok(Box::new(file)),
                     Err(TryLockError::WouldBlock) => Err(in_use()),
                     Err(TryLockError::Error(source)) => Err(failed(path)(source)),
                 }
             }
-            Self::Simulated(disk) => disk.lock(path).map(Lock::Simulated).ok_or_else(in_use),
+            Self::Simulated(disk) => disk.lock(path).ok_or_else(in_use),
         }
     }
 }

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 pub use transfer::{RecoveryDir, export};
 
-use crate::files::{Lock, Mount, failed};
-use crate::{DiskMeter, Files, StorageError};
+use crate::files::{Mount, failed};
+use crate::{DiskMeter, Files, Lock, StorageError};
 
 /// The layout of the data directory. Each write of the identity records it, and a start writes the
 /// identity before any data. So versions without this layout refuse the directory from then on.
@@ -386,23 +386,6 @@ mod tests {
             );
             assert_eq!(std::fs::read_to_string(path).unwrap(), text);
         }
-    }
-
-    #[test]
-    fn a_lock_on_a_simulated_disk_is_released_by_a_crash() {
-        let disk = crate::SimulatedDisk::new(1);
-        let files = Files::Simulated(disk.clone());
-        let first = DataDir::open_on(&files, Path::new("node")).unwrap();
-        let identity = first.start_identity(16).unwrap();
-        let refused = DataDir::open_on(&files, Path::new("node")).unwrap_err();
-
-        disk.crash();
-        let second = DataDir::open_on(&files, Path::new("node")).unwrap();
-        drop(first);
-
-        assert!(matches!(refused, StorageError::InUse { .. }));
-        assert_eq!(second.start_identity(16).unwrap().node_id, identity.node_id);
-        assert!(DataDir::open_on(&files, Path::new("node")).is_err());
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Ordered key-value store for the checkpoints of state machines, with two trees per group. The
 //! interface is small, so that a simulation can replace sled by a map.
 
-mod memory;
 mod shrinking;
 mod sled;
 mod verify;
@@ -9,7 +8,6 @@ mod verify;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use memory::MemoryKv;
 use shrinking::ShrinkingKv;
 pub use sled::SledKv;
 pub use verify::verify_records;
@@ -58,7 +56,7 @@ impl Files {
     pub fn open_kv(&self, path: &Path, cache_bytes: u64) -> Result<SharedKv, StorageError> {
         match self {
             Self::Real => Ok(Arc::new(ShrinkingKv::open(path, cache_bytes)?)),
-            Self::Simulated(disk) => Ok(Arc::new(MemoryKv::open(disk, path)?)),
+            Self::Simulated(disk) => Ok(disk.mount().open_kv(path)),
         }
     }
 }

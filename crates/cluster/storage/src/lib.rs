@@ -10,21 +10,21 @@ mod log;
 mod meter;
 mod reserve;
 mod segments;
-mod simulated;
+mod simulation;
 mod state;
 mod types;
 
 pub use error::StorageError;
 pub use files::Files;
 pub use identity::{DataDir, Identity, LAYOUT, RecoveryDir, export};
-pub use kv::{Kv, MemoryKv, SharedKv, SledKv, copy_records, verify_records};
+pub use kv::{Kv, SharedKv, SledKv, copy_records, verify_records};
 pub use log::{
     FileVerification, Flushed, GroupLog, LogOptions, LogState, Note, OnFatal, RaftLog, SyncTime, Turn,
     Writing, finish_removals,
 };
 pub use meter::DiskMeter;
 pub use reserve::DiskReserve;
-pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments};
-pub use simulated::SimulatedDisk;
+pub use segments::{SegmentDir, SegmentKey, SegmentWriter, Segments, record_offsets};
+pub use simulation::{Listing, Lock, MountedDisk, TestDisk, TestFile};
 pub use state::{Change, StateStore, VisitRecord};
-pub use types::{DiskSpace, GroupId, Visit};
+pub use types::{DiskSpace, GroupId, Visit, bodies_tree};

@@ -19,7 +19,7 @@ use cluster_proto::raft::SegmentLength;
 pub use directory::SegmentDir;
 use file::SegmentFile;
 use format::Place;
-pub(crate) use format::record_offsets;
+pub use format::record_offsets;
 pub use writer::SegmentWriter;
 
 use crate::StorageError;

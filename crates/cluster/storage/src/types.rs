@@ -1,4 +1,4 @@
-//! Types that the log, the state store and the simulated disk share.
+//! Types that the log and the state store share.
 
 use std::ops::ControlFlow;
 
@@ -9,7 +9,7 @@ pub type GroupId = u64;
 const BODIES: u64 = 1 << 63;
 
 /// The tree with the bodies of a group's messages.
-pub(crate) fn bodies_tree(group: GroupId) -> u64 {
+pub fn bodies_tree(group: GroupId) -> u64 {
     group | BODIES
 }
 

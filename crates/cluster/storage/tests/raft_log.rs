@@ -431,8 +431,8 @@ proptest! {
 
 #[test]
 fn a_full_disk_postpones_the_rewrite_of_large_entries() {
-    let disk = storage::SimulatedDisk::new(1);
-    let files = storage::Files::Simulated(disk.clone());
+    let disk = simulated_disk::SimulatedDisk::new(1);
+    let files = storage::Files::from(&disk);
     let options = LogOptions {
         file_bytes: 256 << 10,
         collect_bytes: 512 << 10,

@@ -5,7 +5,8 @@ use std::fs::OpenOptions;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use storage::{Files, Kv, SharedKv, SimulatedDisk, SledKv, StateStore, StorageError};
+use simulated_disk::SimulatedDisk;
+use storage::{Files, Kv, SharedKv, SledKv, StateStore, StorageError};
 
 fn put(kv: &dyn Kv, key: &str, value: &str) {
     let write = (key.as_bytes().to_vec(), Some(value.as_bytes().to_vec()));
@@ -23,9 +24,7 @@ fn keys(kv: &dyn Kv) -> Vec<String> {
 }
 
 fn open(disk: &SimulatedDisk) -> SharedKv {
-    Files::Simulated(disk.clone())
-        .open_kv(Path::new("state"), 0)
-        .unwrap()
+    Files::from(disk).open_kv(Path::new("state"), 0).unwrap()
 }
 
 #[test]

@@ -24,6 +24,11 @@ pub(crate) struct Guarded<T> {
     _kept: T,
 }
 
+/// Wraps a connection, so that cancelling the token closes it.
+pub fn closed_by(io: Box<dyn Io>, token: &CancellationToken) -> Box<dyn Io> {
+    Box::new(Guarded::new(io, token, ()))
+}
+
 /// The HTTP/2 preface, until it is complete.
 struct Preface {
     missing_bytes: usize,

@@ -22,7 +22,6 @@ mod heartbeats;
 mod lane;
 mod limits;
 mod line;
-mod memory;
 mod metered;
 mod net;
 mod peers;
@@ -44,13 +43,13 @@ mod generated {
 
 pub use answers::Reply;
 pub use error::PeerError;
+pub use guard::closed_by;
 pub use lane::ForwardDone;
 pub use limits::{
     CALL_BYTES_MAX, CALLS_MAX, FULL_LINE_WAIT_MAX, LANE_BYTES_MAX, LANE_BYTES_REFUSED, LANE_MESSAGES_MAX,
     LANES, MEMBERS_MAX, MESSAGE_BYTES_MAX,
 };
 pub use line::Line;
-pub use memory::{MemoryNet, MemoryNode};
 pub use net::{Accepted, BoxFuture, Incoming, Io, Net, Proof, host_of};
 pub use peers::{Channel, LaneStats, LinkStats, PeerStats, Peers};
 pub use received::Received;

@@ -14,9 +14,9 @@ use cluster::proto::{
 use cluster::{
     Cluster, Config, Epoch, NodeId, NodeRoute, Observer, PeerConfig, ShardId, StartError, SystemClock,
 };
+use memory_net::MemoryNet;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use transport::MemoryNet;
 
 /// Time limit for each condition.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);

@@ -3,7 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use transport::{BoxFuture, Incoming, Io, MemoryNode, Net};
+use memory_net::MemoryNode;
+use transport::{BoxFuture, Incoming, Io, Net};
 
 /// Resolves `node-N:7883` to the first address of node N, always.
 pub(crate) struct StaleNames(pub(crate) MemoryNode);

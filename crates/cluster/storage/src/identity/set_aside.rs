@@ -61,37 +61,3 @@ impl DataDir {
             .for_each(|part| self.files.drop_cached(&self.path.join(part)));
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-    use crate::{Files, SimulatedDisk};
-
-    #[test]
-    fn a_power_failure_leaves_the_old_id_with_its_log_or_a_new_id_without() {
-        for step in 1.. {
-            let disk = SimulatedDisk::new(step);
-            let open = || DataDir::open_on(&Files::Simulated(disk.clone()), Path::new("/data")).unwrap();
-            let data_dir = open();
-            data_dir.start_identity(4).unwrap();
-            let old = data_dir.adopt("cluster").unwrap();
-            data_dir.write_text("log/1", "entries").unwrap();
-            disk.fail_power_at(disk.operations() + step);
-            let is_complete = data_dir.set_aside("a reason").is_ok();
-            disk.crash();
-
-            let data_dir = open();
-            let now = data_dir.start_identity(4).unwrap();
-            let has = |name| data_dir.read_text(name).unwrap().is_some();
-            assert_eq!(now.node_id == old.node_id, has("log/1"), "step {step}");
-            assert_ne!(has("log/1"), has("damaged/log/1"), "step {step}");
-            assert_eq!(now.cluster_id, old.cluster_id);
-            if is_complete {
-                assert!(now.node_id != old.node_id && data_dir.has_set_aside());
-                return;
-            }
-        }
-    }
-}

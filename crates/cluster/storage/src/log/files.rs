@@ -12,8 +12,7 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 
 use super::truncation::{LogFileName, Queue, TruncationGuard};
 use crate::files::{Mount, failed};
-use crate::simulated::{LogListing, Mounted, SimulatedFile};
-use crate::{DiskReserve, StorageError};
+use crate::{DiskReserve, Listing, MountedDisk, StorageError, TestFile};
 
 type RealHandle = <DefaultFileSystem as FileSystem>::Handle;
 type RealFile = <DefaultFileSystem as FileSystem>::Reader;
@@ -43,9 +42,9 @@ enum Backing {
         directory: PathBuf,
     },
     Simulated {
-        disk: Mounted,
+        disk: Arc<dyn MountedDisk>,
         directory: PathBuf,
-        listing: LogListing,
+        listing: Listing,
     },
 }
 
@@ -60,7 +59,7 @@ impl LogFiles {
         let backing = match mount {
             Mount::Real => Backing::Real { directory },
             Mount::Simulated(disk) => {
-                let listing = LogListing::create(&disk, &directory).map_err(failed(&directory))?;
+                let listing = disk.listing(&directory).map_err(failed(&directory))?;
                 Backing::Simulated {
                     disk,
                     directory,
@@ -81,7 +80,7 @@ impl LogFiles {
     pub(super) fn engine_directory(&self) -> &Path {
         match &self.backing {
             Backing::Real { directory } => directory,
-            Backing::Simulated { listing, .. } => listing.path(),
+            Backing::Simulated { listing, .. } => (**listing).as_ref(),
         }
     }
 
@@ -181,7 +180,7 @@ fn with_room<T>(reserve: Option<&DiskReserve>, mut write: impl FnMut() -> io::Re
 
 enum OpenFile {
     Real(Arc<RealHandle>),
-    Simulated(SimulatedFile),
+    Simulated(Box<dyn TestFile>),
 }
 
 /// An open log file.
@@ -218,7 +217,7 @@ impl LogHandle {
 
 enum Stream {
     Real(RealFile),
-    Simulated(SimulatedFile),
+    Simulated(Box<dyn TestFile>),
 }
 
 /// A reader or writer of an open file, with its position.
@@ -293,7 +292,7 @@ impl FileSystem for LogFiles {
     fn new_reader(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
         let stream = match &handle.file {
             OpenFile::Real(file) => Stream::Real(DefaultFileSystem.new_reader(file.clone())?),
-            OpenFile::Simulated(file) => Stream::Simulated(file.clone()),
+            OpenFile::Simulated(file) => Stream::Simulated(file.duplicate()),
         };
         Ok(LogFile {
             stream,
@@ -386,7 +385,7 @@ impl WriteExt for LogFile {
     fn truncate(&mut self, length: usize) -> io::Result<()> {
         match &mut self.stream {
             Stream::Real(file) => WriteExt::truncate(file, length),
-            Stream::Simulated(file) => WriteExt::truncate(file, length),
+            Stream::Simulated(file) => file.truncate(length),
         }?;
         self.position = length as u64;
         // This removes the remains of a failed write, which therefore do not count as written.

@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::{Buf, Bytes};
 
 use super::format::{self, Place, RECORD_HEAD_BYTES, TRAILER_BYTES};
-use crate::StorageError;
 use crate::error::is_unreadable;
 use crate::files::{FILE_MODE, Mount, failed};
-use crate::simulated::SimulatedFile;
+use crate::{StorageError, TestFile};
 
 /// The name of a segment file. The file is removed on drop, unless a checkpoint names it. It is
 /// opened for each use, because a node may have more segments than file descriptors.
@@ -31,7 +30,7 @@ pub(super) struct OpenFile {
 
 enum Handle {
     Real(File),
-    Simulated(SimulatedFile),
+    Simulated(Box<dyn TestFile>),
 }
 
 impl SegmentFile {

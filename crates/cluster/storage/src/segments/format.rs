@@ -81,7 +81,7 @@ pub(super) fn decode_index(index: &[u8], mut offset: u32, places: &mut Vec<Place
 }
 
 /// The offsets of the records in a whole file, for the simulated disk.
-pub(crate) fn record_offsets(mut file: &[u8]) -> Vec<usize> {
+pub fn record_offsets(mut file: &[u8]) -> Vec<usize> {
     let mut places = Vec::new();
     let mut before_batch = |file: &[u8]| {
         let start = file

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use super::node::{GROUPS, Node, Step, entry};
 use super::segments::segment_dir;
 use parking_lot::Mutex;
+use simulated_disk::SimulatedDisk;
 use storage::{
-    DiskReserve, Files, Kv, LogOptions, OnFatal, RaftLog, SegmentDir, SimulatedDisk, StorageError, Writing,
-    finish_removals,
+    DiskReserve, Files, Kv, LogOptions, OnFatal, RaftLog, SegmentDir, StorageError, Writing, finish_removals,
 };
 
 /// Creates a node with some entries.
@@ -89,7 +89,7 @@ fn the_writers_thread_stops_the_node_too() {
         on_fatal: OnFatal::call(move |_| hook.store(true, Ordering::Release)),
         ..LogOptions::default()
     };
-    let log = RaftLog::open_on(&Files::Simulated(disk.clone()), Path::new("log"), options).unwrap();
+    let log = RaftLog::open_on(&Files::from(&disk), Path::new("log"), options).unwrap();
     let group = log.group(1).unwrap();
     let (sender, receiver) = sync_channel(2);
     disk.fail_next_sync();
@@ -116,7 +116,7 @@ fn a_callback_may_use_the_log_and_reports_keep_their_order() {
         writing: Writing::at_once(),
         ..LogOptions::default()
     };
-    let log = RaftLog::open_on(&Files::Simulated(disk), Path::new("log"), options).unwrap();
+    let log = RaftLog::open_on(&Files::from(&disk), Path::new("log"), options).unwrap();
     let group = log.group(1).unwrap();
     let reports = Arc::new(Mutex::new(Vec::new()));
     let again = group.clone();
@@ -301,7 +301,7 @@ fn a_removed_group_is_gone_or_whole_after_a_crash_at_any_place() {
 }
 
 fn open(disk: &SimulatedDisk) -> (RaftLog, storage::SharedKv) {
-    let files = Files::Simulated(disk.clone());
+    let files = Files::from(disk);
     let options = LogOptions {
         writing: Writing::at_once(),
         ..LogOptions::default()
@@ -348,7 +348,7 @@ fn remove_group(log: &RaftLog, kv: &dyn Kv, segments: &SegmentDir) {
 /// Creates a full disk, its reserve, and a log that waits for space.
 fn log_on_a_full_disk() -> (SimulatedDisk, DiskReserve, RaftLog, Arc<AtomicBool>) {
     let disk = SimulatedDisk::new(1);
-    let files = Files::Simulated(disk.clone());
+    let files = Files::from(&disk);
     let reserve = DiskReserve::new(storage::DiskMeter::new(&files, Path::new("node")));
     let failed = Arc::new(AtomicBool::new(false));
     let hook = failed.clone();

@@ -2,6 +2,7 @@
 //! disk faults.
 
 mod faults;
+mod identity;
 mod node;
 mod random;
 mod segments;

@@ -9,10 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use cluster_proto::raft::{Entry, LeaderId, LogId, Vote, entry::Payload};
 use parking_lot::Mutex;
-use storage::{
-    Files, Flushed, GroupId, GroupLog, LogOptions, OnFatal, RaftLog, SimulatedDisk, StorageError, Turn,
-    Writing,
-};
+use simulated_disk::SimulatedDisk;
+use storage::{Files, Flushed, GroupId, GroupLog, LogOptions, OnFatal, RaftLog, StorageError, Turn, Writing};
 
 pub(crate) const GROUPS: [GroupId; 3] = [1, 2, 3];
 const LOG: &str = "node/log";
@@ -137,11 +135,7 @@ impl Node {
 
     /// Opens the log and compares it with the history, which continues from the found state.
     pub(crate) fn open(&mut self) -> Result<(), String> {
-        let opened = RaftLog::open_on(
-            &Files::Simulated(self.disk.clone()),
-            Path::new(LOG),
-            self.options.clone(),
-        );
+        let opened = RaftLog::open_on(&Files::from(&self.disk), Path::new(LOG), self.options.clone());
         if self.disk.is_dead() {
             return Ok(());
         }

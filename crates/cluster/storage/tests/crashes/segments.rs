@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use storage::{Change, DataDir, Files, SegmentDir, SharedKv, SimulatedDisk, StateStore, StorageError};
+use simulated_disk::SimulatedDisk;
+use storage::{Change, DataDir, Files, SegmentDir, SharedKv, StateStore, StorageError};
 
 const FILE_BYTES: u64 = 64 << 10;
 const CHECKPOINTS: u64 = 14;
@@ -14,7 +15,7 @@ const OLD_CHECKPOINTS: u64 = 3;
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(crate) fn segment_dir(disk: &SimulatedDisk) -> SegmentDir {
-    let data_dir = DataDir::open_on(&Files::Simulated(disk.clone()), Path::new("data")).unwrap();
+    let data_dir = DataDir::open_on(&Files::from(disk), Path::new("data")).unwrap();
     data_dir.start_identity(1).unwrap();
     SegmentDir::open(Arc::new(data_dir), FILE_BYTES).unwrap()
 }
@@ -30,7 +31,7 @@ fn open_as_layout_2(disk: &SimulatedDisk) -> StateStore {
 }
 
 fn kv(disk: &SimulatedDisk) -> Result<SharedKv, StorageError> {
-    Files::Simulated(disk.clone()).open_kv(Path::new("data/state"), 0)
+    Files::from(disk).open_kv(Path::new("data/state"), 0)
 }
 
 fn read(store: &StateStore) -> Result<Records, StorageError> {
@@ -247,9 +248,7 @@ fn damage_anywhere_in_a_segment_is_an_error_that_names_the_file() {
 #[test]
 fn many_dead_small_records_are_given_up_beside_few_large_ones() {
     let disk = SimulatedDisk::new(1);
-    let kv = Files::Simulated(disk.clone())
-        .open_kv(Path::new("state"), 0)
-        .unwrap();
+    let kv = Files::from(&disk).open_kv(Path::new("state"), 0).unwrap();
     let mut writer = segment_dir(&disk)
         .restore(&*kv, 1, "bodies", &[])
         .unwrap()
@@ -279,9 +278,7 @@ fn many_dead_small_records_are_given_up_beside_few_large_ones() {
 #[test]
 fn half_dead_segments_are_copied_only_as_far_as_a_limit_demands() {
     let disk = SimulatedDisk::new(1);
-    let kv = Files::Simulated(disk.clone())
-        .open_kv(Path::new("state"), 0)
-        .unwrap();
+    let kv = Files::from(&disk).open_kv(Path::new("state"), 0).unwrap();
     let mut writer = segment_dir(&disk)
         .restore(&*kv, 1, "bodies", &[])
         .unwrap()

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use cluster_proto::{
     AdoptRequest, Barrier, HelloRequest, Introduction, NodeId, Propose, call_request, failed,
 };
-use transport::{CALLS_MAX, Channel, MESSAGE_BYTES_MAX, MemoryNet, PeerError, Received};
+use memory_net::MemoryNet;
+use transport::{CALLS_MAX, Channel, MESSAGE_BYTES_MAX, PeerError, Received};
 
 use crate::fake::{
     AMPLE, Fake, Running, answer, in_memory, introduction, networks, pair, peers, question, wait_for,

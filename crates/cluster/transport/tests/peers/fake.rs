@@ -9,10 +9,11 @@ use cluster_proto::{
     Introduction, NodeId, Opening, Proposed, ReadIndex, ReadIndexAnswer, Sighting, call_request,
     call_response, failed,
 };
+use memory_net::MemoryNet;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
-use transport::{BoxFuture, MemoryNet, Net, PeerService, Peers, Proof, Received, Reply, TcpNet, serve};
+use transport::{BoxFuture, Net, PeerService, Peers, Proof, Received, Reply, TcpNet, serve};
 
 /// Timeout for operations whose duration does not matter.
 pub(crate) const AMPLE: Duration = Duration::from_secs(30);

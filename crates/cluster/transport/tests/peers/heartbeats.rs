@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use cluster_proto::{AppendEntries, HeartbeatsRepeated, NodeId, call_response};
 use futures_util::future::join_all;
-use transport::{MemoryNet, PeerError, Peers, Received};
+use memory_net::MemoryNet;
+use transport::{PeerError, Peers, Received};
 
 use crate::fake::{AMPLE, Fake, Running, peers, wait_for};
 

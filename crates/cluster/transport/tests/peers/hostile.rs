@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use cluster_proto::NodeId;
+use memory_net::MemoryNet;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use transport::{Channel, MEMBERS_MAX, MemoryNet, Net, Received, TcpNet};
+use transport::{Channel, MEMBERS_MAX, Net, Received, TcpNet};
 
 use crate::fake::{AMPLE, Fake, Running, answer, peers, question};
 

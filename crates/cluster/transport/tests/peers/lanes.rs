@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cluster_proto::{ForwardMessage, NodeId};
+use memory_net::{MemoryNet, MemoryNode};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::io::{AsyncReadExt, copy, duplex, split};
 use transport::{
-    BoxFuture, Channel, Incoming, Io, LANE_BYTES_MAX, LANE_BYTES_REFUSED, MESSAGE_BYTES_MAX, MemoryNet,
-    MemoryNode, Net, PeerError, Peers, Received,
+    BoxFuture, Channel, Incoming, Io, LANE_BYTES_MAX, LANE_BYTES_REFUSED, MESSAGE_BYTES_MAX, Net, PeerError,
+    Peers, Received,
 };
 
 use crate::fake::{AMPLE, Fake, Running, in_memory, message, networks, pair, peers, question, wait_for};

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cluster_proto::NodeId;
-use transport::{BoxFuture, Channel, Incoming, Io, MemoryNet, MemoryNode, Net, PeerError, Peers, Received};
+use memory_net::{MemoryNet, MemoryNode};
+use transport::{BoxFuture, Channel, Incoming, Io, Net, PeerError, Peers, Received};
 
 use crate::fake::{AMPLE, Fake, Running, answer, peers, question, wait_for};
 

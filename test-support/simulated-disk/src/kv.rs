@@ -4,27 +4,27 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{Kv, Visit, Write};
-use crate::simulated::{Batch, Mounted, SimulatedDisk};
-use crate::{StorageError, files};
+use storage::{Kv, StorageError, Visit};
+
+use crate::mounted::Mounted;
+use crate::trees::{Batch, Write};
 
 /// The state store of a simulated node.
-pub struct MemoryKv {
+pub(crate) struct MemoryKv {
     disk: Mounted,
     path: PathBuf,
 }
 
 impl MemoryKv {
-    /// Opens or creates the store.
-    pub fn open(disk: &SimulatedDisk, path: &Path) -> Result<Self, StorageError> {
-        Ok(Self {
-            disk: disk.mount(),
+    pub(crate) fn new(disk: Mounted, path: &Path) -> Self {
+        Self {
+            disk,
             path: path.to_path_buf(),
-        })
+        }
     }
 
     fn failed<T>(&self, result: io::Result<T>) -> Result<T, StorageError> {
-        result.map_err(files::failed(&self.path))
+        result.map_err(|error| StorageError::of_file(&self.path, error))
     }
 }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use storage::DiskSpace;
 
 use super::content::Content;
 use super::names::{FileNumber, Names};
 use super::trees::{Batch, Trees};
-use crate::DiskSpace;
 
 /// The error number ENOSPC.
 const NO_SPACE: i32 = 28;

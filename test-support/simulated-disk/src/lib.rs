@@ -3,6 +3,7 @@
 
 mod content;
 mod disk;
+mod kv;
 mod mounted;
 mod names;
 mod trees;
@@ -12,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use storage::{Files, MountedDisk, TestDisk, bodies_tree, record_offsets};
 
 use disk::Disk;
-pub(crate) use mounted::{LogListing, Mounted, SimulatedFile, SimulatedLock};
-pub(crate) use trees::Batch;
+use mounted::Mounted;
 
 /// A handle of a simulated disk. Clones refer to the same disk.
 #[derive(Clone)]
@@ -130,21 +131,28 @@ impl SimulatedDisk {
     pub fn lose_bodies(&self) {
         let mut disk = self.0.lock();
         for trees in disk.stores.values_mut() {
-            trees.lose(|tree| tree == crate::types::bodies_tree(tree));
+            trees.lose(|tree| tree == bodies_tree(tree));
         }
         for path in disk.names.below(Path::new("")) {
             if path.to_string_lossy().contains("-bodies-") {
                 let file = disk.read(&path).expect("the file was just listed");
-                for offset in crate::segments::record_offsets(&file) {
+                for offset in record_offsets(&file) {
                     disk.damage(&path, offset).expect("the file was just read");
                 }
             }
         }
     }
+}
 
-    /// Mounts the disk until the next crash.
-    pub(crate) fn mount(&self) -> Mounted {
-        Mounted::new(self.clone(), self.0.lock().power)
+impl TestDisk for SimulatedDisk {
+    fn mount(&self) -> Arc<dyn MountedDisk> {
+        Arc::new(Mounted::new(self.clone(), self.0.lock().power))
+    }
+}
+
+impl From<&SimulatedDisk> for Files {
+    fn from(disk: &SimulatedDisk) -> Self {
+        Self::Simulated(Arc::new(disk.clone()))
     }
 }
 

@@ -8,9 +8,7 @@ use parking_lot::Mutex;
 use tokio::io::duplex;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-
-use crate::guard::Guarded;
-use crate::net::{Accepted, BoxFuture, Incoming, Io, Net, Proof};
+use transport::{Accepted, BoxFuture, Incoming, Io, Net, Proof, closed_by};
 
 /// Buffer size for each direction of a connection.
 const PIPE_BYTES: usize = 256 << 10;
@@ -69,10 +67,10 @@ impl MemoryNet {
             (listener, links.tokens.entry(pair).or_default().clone())
         };
         let (near, far) = duplex(PIPE_BYTES);
-        let far: Box<dyn Io> = Box::new(Guarded::new(Box::new(far), &token, ()));
+        let far = closed_by(Box::new(far), &token);
         let sent = listener.send((far, from.to_owned(), Proof::none())).await;
         sent.map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(Box::new(Guarded::new(Box::new(near), &token, ())))
+        Ok(closed_by(Box::new(near), &token))
     }
 
     fn listen(&self, address: &str) -> io::Result<MemoryIncoming> {

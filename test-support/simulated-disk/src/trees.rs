@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use crate::types::Write;
+/// A change of one key: its new value, or `None` to remove it.
+pub(crate) type Write = (Vec<u8>, Option<Vec<u8>>);
 
 type Tree = BTreeMap<Vec<u8>, Vec<u8>>;
 
