@@ -2,6 +2,9 @@
 //! decoded packet can be encoded.
 #![no_main]
 
+#[path = "../../crates/mqtt/mqtt-codec/tests/fuzz/decode.rs"]
+mod decode;
+
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| mqtt_codec::fuzz::decode_stream(bytes));
+fuzz_target!(|bytes: &[u8]| decode::decode_stream(bytes));

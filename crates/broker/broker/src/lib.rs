@@ -2,8 +2,6 @@
 
 pub mod auth;
 mod connection;
-#[doc(hidden)]
-pub mod fuzz;
 mod limits;
 mod listener;
 mod net;
@@ -23,6 +21,8 @@ pub use net::ListenerError;
 pub use net::certificates;
 pub use net::proxy_protocol;
 pub use net::tls::certificate_risk;
+#[doc(hidden)]
+pub use net::websocket_frames::websocket_payloads;
 pub use ops::operator;
 
 use std::future::Future;

@@ -15,7 +15,6 @@ mod decoder;
 mod disconnect;
 mod encode;
 mod error;
-pub mod fuzz;
 mod packet;
 mod properties;
 mod puback;

@@ -2,6 +2,7 @@
 
 mod common;
 mod differential;
+mod fuzz;
 mod golden;
 mod round_trip;
 mod wire;

@@ -1,11 +1,12 @@
 //! Every encoded packet is decoded to the same packet, in each version and direction.
 
 use bytes::{Buf, Bytes};
-use mqtt_codec::{DecodeLimits, Decoder, Packet, PacketType, ProtocolVersion, WriteQueue, encode, fuzz};
+use mqtt_codec::{DecodeLimits, Decoder, Packet, PacketType, ProtocolVersion, WriteQueue, encode};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::common::{self, Sender, any_packet, decoder, encode_to_bytes, packet};
+use crate::fuzz;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]

@@ -1,8 +1,6 @@
-//! Entry points for fuzzing: the parsers of configuration files and of PROXY protocol headers.
+//! The entry point for fuzzing the parser of configuration files.
 
 use std::path::Path;
-
-use broker::proxy_protocol::{Progress, parse};
 
 use crate::config;
 
@@ -23,28 +21,5 @@ pub fn configuration(text: &str) {
             );
         }
         Err(mistakes) => assert!(!mistakes.to_string().is_empty()),
-    }
-}
-
-/// Parses the bytes as the beginning of a connection: once as a whole, and once cut off at a
-/// position given by the first byte.
-///
-/// # Panics
-/// The parsed header is longer than the input, or depends on the bytes behind it.
-pub fn proxy_header(bytes: &[u8]) {
-    let Some((cut, stream)) = bytes.split_first() else {
-        return;
-    };
-    let whole = parse(stream);
-    if let Ok(Progress::Complete(_, len)) = &whole {
-        assert_eq!(
-            whole,
-            parse(&stream[..*len]),
-            "the bytes behind the header change its meaning"
-        );
-        let partial = parse(&stream[..usize::from(*cut).min(len - 1)]);
-        let Ok(Progress::Need(_) | Progress::NeedLine) = partial else {
-            panic!("an incomplete header was not recognized as such: {partial:?}");
-        };
     }
 }

@@ -323,6 +323,11 @@ impl<S: Stream> Stream for ByteStream<S> {
     }
 }
 
+/// Reads the payloads of the frames that follow a handshake. This is the entry point for fuzzing.
+pub fn websocket_payloads(socket: impl AsyncRead + AsyncWrite + Send + 'static) -> impl AsyncRead + Unpin {
+    ByteStream::new(Box::pin(socket))
+}
+
 impl<S: Stream> AsyncRead for ByteStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
