@@ -10,7 +10,8 @@ use super::key::{Form, Key, Mark};
 use super::{AuthHttp, ByteSize, Cidr, ClusterTls, TenantQuotas, TimeSpan, Token};
 
 /// A mistake in a configuration, with the key that has it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{path}: {message}")]
 pub struct Problem {
     /// Path of the key, such as `limits.receive_maximum` or `listeners[0].bind`.
     pub path: String,
@@ -25,12 +26,6 @@ impl Problem {
             path: path.into(),
             message: message.into(),
         }
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.path, self.message)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Smoke test of an installation: sends QoS 1 messages from one connection to another.
 
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -30,25 +29,14 @@ pub struct SmokeTest {
 }
 
 /// Error for a request that the broker refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{packet} refused: {reason:?} (0x{:02X})", .reason.code())]
 pub struct Refused {
     /// Type of the refused packet, such as `CONNECT`.
     pub packet: &'static str,
     /// Reason code from the broker.
     pub reason: ReasonCode,
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} refused: {:?} (0x{:02X})",
-            self.packet, self.reason, self.reason as u8
-        )
-    }
-}
-
-impl std::error::Error for Refused {}
 
 impl Refused {
     /// Returns an error if the reason code is one.

@@ -4,11 +4,11 @@
 use std::fmt;
 
 /// A node's id, a random number. Messages use 0 for "no node".
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::From)]
 pub struct NodeId(pub u64);
 
 /// The number of a shard, counted from 0.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct ShardId(pub u16);
 
 /// Counts the starts of a node, and its returns after it was declared down.
@@ -40,12 +40,6 @@ impl NodeId {
     }
 }
 
-impl From<u64> for NodeId {
-    fn from(field: u64) -> Self {
-        Self(field)
-    }
-}
-
 /// Sixteen hexadecimal digits, as in logs and in the API.
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -57,12 +51,6 @@ impl ShardId {
     /// The shard in a field. `None`: no cluster has that many.
     pub fn decode(field: u32) -> Option<Self> {
         u16::try_from(field).ok().map(Self)
-    }
-}
-
-impl fmt::Display for ShardId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -4,7 +4,6 @@
 //! the records that changed since the previous one, which the code calls dirty.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use prost::Message;
 
@@ -22,26 +21,14 @@ pub struct DirtyPart {
 }
 
 /// A checkpoint that cannot be restored: it is damaged, or holds another kind of state.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("checkpoint record {}: {detail}", .key.escape_ascii())]
 pub struct RestoreError {
     /// The key of the invalid record.
     pub key: Vec<u8>,
     /// Description of the problem.
     pub detail: &'static str,
 }
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "checkpoint record {}: {}",
-            self.key.escape_ascii(),
-            self.detail
-        )
-    }
-}
-
-impl std::error::Error for RestoreError {}
 
 /// Decodes a record. The error names its key.
 pub(crate) fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, RestoreError> {

@@ -1,7 +1,5 @@
 //! Errors in received packets and in packets to be sent.
 
-use std::fmt;
-
 use crate::reason_code::ReasonCode;
 
 /// A limit that one side sets for the other. Its name is the configuration key.
@@ -59,7 +57,8 @@ impl Limit {
 
 /// A protocol violation by the peer. The stream cannot be read any further: send the reason code if
 /// the version has one, and close the connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{detail} ({reason_code:?})")]
 pub struct DecodeError {
     /// Reason code for the CONNACK or DISCONNECT. (4.13)
     pub reason_code: ReasonCode,
@@ -98,40 +97,23 @@ impl DecodeError {
     }
 }
 
-impl fmt::Display for DecodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} ({:?})", self.detail, self.reason_code)
-    }
-}
-
-impl std::error::Error for DecodeError {}
-
 /// A packet that cannot be encoded in the requested version. Nothing was written.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EncodeError {
     /// A string or binary field is longer than 65,535 bytes. (1.5.4)
+    #[error("a field is longer than 65,535 bytes")]
     FieldTooLong,
     /// The packet is larger than [`PACKET_SIZE_MAX`](crate::PACKET_SIZE_MAX).
+    #[error("the packet is larger than MQTT can express")]
     PacketTooLarge,
     /// The version does not have this packet: AUTH before MQTT 5.0.
+    #[error("the packet does not exist in this protocol version")]
     NotInThisVersion,
     /// CONNACK before MQTT 5.0 has no return code for this reason. Close the connection without a
     /// CONNACK. [MQTT-3.2.2-6 of 3.1.1]
+    #[error("there is no return code for this reason before MQTT 5.0")]
     NoReturnCode,
 }
-
-impl fmt::Display for EncodeError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::FieldTooLong => "a field is longer than 65,535 bytes",
-            Self::PacketTooLarge => "the packet is larger than MQTT can express",
-            Self::NotInThisVersion => "the packet does not exist in this protocol version",
-            Self::NoReturnCode => "there is no return code for this reason before MQTT 5.0",
-        })
-    }
-}
-
-impl std::error::Error for EncodeError {}
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,5 @@
 //! Small types that several packets share.
 
-use std::fmt;
 use std::num::NonZeroU16;
 
 use bytestring::ByteString;
@@ -9,13 +8,16 @@ use bytestring::ByteString;
 pub type UserProperties = Vec<(ByteString, ByteString)>;
 
 /// The protocol version that a client names in its CONNECT. (3.1.2.2)
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, derive_more::Display)]
 pub enum ProtocolVersion {
     /// MQTT 3.1: protocol name `MQIsdp`, level 3.
+    #[display("3.1")]
     V3_1,
     /// MQTT 3.1.1: level 4.
+    #[display("3.1.1")]
     V3_1_1,
     /// MQTT 5.0: level 5.
+    #[display("5.0")]
     V5,
 }
 
@@ -35,16 +37,6 @@ impl ProtocolVersion {
             Self::V3_1 => "MQIsdp",
             Self::V3_1_1 | Self::V5 => "MQTT",
         }
-    }
-}
-
-impl fmt::Display for ProtocolVersion {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::V3_1 => "3.1",
-            Self::V3_1_1 => "3.1.1",
-            Self::V5 => "5.0",
-        })
     }
 }
 
@@ -75,7 +67,9 @@ impl TryFrom<u8> for QoS {
 }
 
 /// A packet identifier, which is never 0. [MQTT-2.2.1-3]
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, derive_more::Display, derive_more::From,
+)]
 pub struct PacketId(NonZeroU16);
 
 impl PacketId {
@@ -87,17 +81,5 @@ impl PacketId {
     /// The identifier as a number.
     pub fn get(self) -> u16 {
         self.0.get()
-    }
-}
-
-impl From<NonZeroU16> for PacketId {
-    fn from(value: NonZeroU16) -> Self {
-        Self(value)
-    }
-}
-
-impl fmt::Display for PacketId {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(formatter)
     }
 }

@@ -1,11 +1,10 @@
 //! Protocol violations by the client. The server sends the reason code and closes the connection.
 
-use std::fmt;
-
 use mqtt_codec::{DecodeError, Limit, ReasonCode};
 
 /// A protocol violation by the client (MQTT 5.0 section 4.13).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{detail} (0x{:02X})", .reason_code.code())]
 pub struct ProtocolError {
     /// Reason code for the DISCONNECT, or for the CONNACK if the connection is not accepted yet.
     pub reason_code: ReasonCode,
@@ -53,11 +52,3 @@ impl From<DecodeError> for ProtocolError {
         }
     }
 }
-
-impl fmt::Display for ProtocolError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (0x{:02X})", self.detail, self.reason_code as u8)
-    }
-}
-
-impl std::error::Error for ProtocolError {}

@@ -1,7 +1,5 @@
 //! Streams, and the backlogs of shared subscriptions.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -120,7 +118,8 @@ pub struct StreamView {
 }
 
 /// A setting of a stream or group that differs between the cluster and its `[[streams]]` block.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema, derive_more::Display)]
+#[display("`{key}` is {cluster} in the cluster, but {file} in the configuration file")]
 pub struct ConfigDifference {
     /// The key of the block, such as `bytes_max`.
     pub key: String,
@@ -128,16 +127,6 @@ pub struct ConfigDifference {
     pub cluster: String,
     /// The value in the block, or its default.
     pub file: String,
-}
-
-impl fmt::Display for ConfigDifference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { key, cluster, file } = self;
-        write!(
-            f,
-            "`{key}` is {cluster} in the cluster, but {file} in the configuration file"
-        )
-    }
 }
 
 /// A connected member of a group.

@@ -51,7 +51,6 @@ mod trace;
 mod transfer;
 mod users;
 
-use std::fmt;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::marker::PhantomData;
 use std::path::Path;
@@ -75,23 +74,12 @@ pub use migration::store_access;
 use progress::Progress;
 
 /// The node rejected the request.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("the node refused the request ({status}): {reason}")]
 pub struct Refused {
     status: u16,
     reason: String,
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the node refused the request ({}): {}",
-            self.status, self.reason
-        )
-    }
-}
-
-impl std::error::Error for Refused {}
 
 impl Refused {
     /// The exit code for this refusal.

@@ -23,13 +23,16 @@ pub(super) struct SourceLine {
 }
 
 /// How serious a finding is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub(super) enum Severity {
     /// A detail differs.
+    #[display("note")]
     Note,
     /// Something that clients or operators used is missing, or a limit is not converted.
+    #[display("warning")]
     Warning,
     /// The result would permit more than before, or is impossible. Nothing is written.
+    #[display("error")]
     Error,
 }
 
@@ -204,16 +207,6 @@ impl fmt::Display for Findings {
         let mut sorted: Vec<&Finding> = self.list.iter().collect();
         sorted.sort_by_key(|finding| Reverse(finding.severity));
         sorted.iter().try_for_each(|finding| writeln!(f, "{finding}"))
-    }
-}
-
-impl fmt::Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Note => "note",
-            Self::Warning => "warning",
-            Self::Error => "error",
-        })
     }
 }
 

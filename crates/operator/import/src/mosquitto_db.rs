@@ -9,7 +9,6 @@ mod cursor;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use chunks::ChunkReader;
 use cursor::Cursor;
@@ -96,21 +95,14 @@ pub enum Stage {
 }
 
 /// The reason why a file cannot be read. It quotes no text of the file.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("byte {offset}: {problem}")]
 pub struct Damage {
     /// Position of the faulty field, in bytes from the start of the file.
     pub offset: usize,
     /// Description of the fault.
     pub problem: String,
 }
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "byte {}: {}", self.offset, self.problem)
-    }
-}
-
-impl std::error::Error for Damage {}
 
 /// Reads a whole file. Texts and payloads are borrowed from it.
 pub fn read(bytes: &[u8]) -> Result<Database<'_>, Damage> {

@@ -1,7 +1,6 @@
 //! Blocks of IP addresses in CIDR notation: `10.0.0.0/8`, `fd00::/8`, or a single address.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::fmt;
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -15,7 +14,7 @@ const MAPPED_PREFIX_BITS: u8 = 96;
 ///
 /// Wraps `IpNet`, which neither parses single addresses nor treats the IPv4-mapped address
 /// `::ffff:10.0.0.1` as `10.0.0.1`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, derive_more::Display)]
 pub struct Cidr(IpNet);
 
 /// The text is neither a CIDR block nor an IP address.
@@ -80,12 +79,6 @@ fn parse(text: &str) -> Option<IpNet> {
         prefix_len.checked_sub(MAPPED_PREFIX_BITS)?,
     )
     .ok()
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 impl Serialize for Cidr {

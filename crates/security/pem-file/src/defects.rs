@@ -13,9 +13,13 @@ use crate::fields::parse;
 use crate::{Authorities, CertificateFields, PemError, PemFile, Verifier, refusal_reason};
 
 /// A reason for the other side of a connection to refuse a certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum Defect {
     /// The certificate does not name the host that others connect to.
+    #[display(
+        "is for the hosts {named:?}, but other nodes connect to {expected} (cluster.advertise): issue \
+         it for that host"
+    )]
     OtherHost {
         /// The host that others connect to.
         expected: String,
@@ -23,40 +27,23 @@ pub enum Defect {
         named: Vec<String>,
     },
     /// The extended key usage lacks this purpose.
+    #[display("lacks `{_0}` in its extendedKeyUsage: issue it with that purpose")]
     MissingUsage(&'static str),
     /// No chain leads to a trusted authority.
+    #[display(
+        "is not signed by a CA in cluster.tls.ca: add its CA to that file on all nodes first, or \
+         append the missing intermediate CA to the chain"
+    )]
     OtherAuthority,
     /// The chain has a certificate with the name of the issuer, but with another key.
+    #[display(
+        "is not signed by the certificate of its issuer in this file, which has another key: append \
+         the right one"
+    )]
     WrongIssuerKey,
     /// Any other reason.
+    #[display("fails verification ({_0}): issue a new one")]
     Invalid(String),
-}
-
-impl std::fmt::Display for Defect {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::OtherHost { expected, named } => write!(
-                f,
-                "is for the hosts {named:?}, but other nodes connect to {expected} (cluster.advertise): issue \
-                 it for that host"
-            ),
-            Self::MissingUsage(usage) => {
-                write!(
-                    f,
-                    "lacks `{usage}` in its extendedKeyUsage: issue it with that purpose"
-                )
-            }
-            Self::OtherAuthority => f.write_str(
-                "is not signed by a CA in cluster.tls.ca: add its CA to that file on all nodes first, or \
-                 append the missing intermediate CA to the chain",
-            ),
-            Self::WrongIssuerKey => f.write_str(
-                "is not signed by the certificate of its issuer in this file, which has another key: append \
-                 the right one",
-            ),
-            Self::Invalid(reason) => write!(f, "fails verification ({reason}): issue a new one"),
-        }
-    }
 }
 
 impl PemFile {

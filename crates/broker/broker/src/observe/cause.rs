@@ -2,7 +2,7 @@
 //! since it names configuration keys.
 
 use std::borrow::Cow;
-use std::{fmt, io};
+use std::io;
 
 use cluster::RefusalKind as Kind;
 use mqtt_codec::{Limit, ReasonCode};
@@ -29,7 +29,8 @@ const FIX_CLIENT: &str =
     "check the client's MQTT settings; `flotilla ctl trace --client ID` shows its packets";
 
 /// The explanation of a refusal.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{reason}: {advice}")]
 pub struct Cause {
     /// The category.
     pub kind: Kind,
@@ -37,12 +38,6 @@ pub struct Cause {
     pub reason: Cow<'static, str>,
     /// The remedy.
     pub advice: Cow<'static, str>,
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.reason, self.advice)
-    }
 }
 
 impl Cause {

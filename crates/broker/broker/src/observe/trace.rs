@@ -28,22 +28,15 @@ use polled::Polled;
 const LINES_MAX: usize = 1024;
 
 /// Subject of a trace.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Subject {
     /// All packets of a client.
+    #[display("Client({_0:?})")]
     Client(String),
     /// PUBLISH packets whose topic matches the filter, SUBSCRIBE and UNSUBSCRIBE packets whose
     /// filter is a part of it or includes it, and denied actions of either kind, for all clients.
+    #[display("Topic({:?})", _0.as_str())]
     Topic(TopicFilter),
-}
-
-impl std::fmt::Display for Subject {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Client(client) => write!(f, "Client({client:?})"),
-            Self::Topic(filter) => write!(f, "Topic({:?})", filter.as_str()),
-        }
-    }
 }
 
 /// All running traces of this node.

@@ -1,7 +1,6 @@
 //! Applies a listener's PROXY protocol settings to new connections: which of them need a header,
 //! and which headers are trusted.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -18,27 +17,20 @@ use super::{Header, Malformed, may_begin_with};
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reason to close a connection before its first byte of MQTT, TLS or HTTP.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Rejection {
     /// The listener accepts only trusted proxies, and the address is not one of them.
+    #[display("the address is not in proxy_trusted")]
     Untrusted,
     /// The listener requires a header, and the connection starts with something else.
+    #[display("the PROXY protocol header is missing")]
     Missing,
     /// The connection starts like a header, but the header is invalid.
+    #[display("the PROXY protocol header is malformed: {_0}")]
     Malformed(Malformed),
     /// The header was not complete in time.
+    #[display("timeout while waiting for the PROXY protocol header")]
     Late,
-}
-
-impl fmt::Display for Rejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Untrusted => f.write_str("the address is not in proxy_trusted"),
-            Self::Missing => f.write_str("the PROXY protocol header is missing"),
-            Self::Malformed(why) => write!(f, "the PROXY protocol header is malformed: {why}"),
-            Self::Late => f.write_str("timeout while waiting for the PROXY protocol header"),
-        }
-    }
 }
 
 /// Checks the PROXY headers of a listener's connections.
