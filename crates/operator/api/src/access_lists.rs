@@ -7,26 +7,17 @@ use crate::ListPage;
 
 names!(BanKind: ["client", "user", "address", "tenant", "token"]);
 
-/// A list that can be imported and exported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum List {
-    /// Users with their hashes and groups.
-    Users,
-    /// Access rules.
-    Rules,
-    /// Bans.
-    Bans,
-}
-
-impl List {
-    /// The name in paths.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Users => "users",
-            Self::Rules => "rules",
-            Self::Bans => "bans",
-        }
+cluster_proto::words! {
+    /// A list that can be imported and exported.
+    #[derive(Serialize, Deserialize, ToSchema)]
+    #[serde(rename_all = "lowercase")]
+    pub enum List {
+        /// Users with their hashes and groups.
+        Users = "users",
+        /// Access rules.
+        Rules = "rules",
+        /// Bans.
+        Bans = "bans",
     }
 }
 

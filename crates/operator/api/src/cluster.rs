@@ -86,29 +86,19 @@ impl MemberStatus {
     }
 }
 
-/// State of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum MemberState {
-    /// Working normally.
-    Up,
-    /// Not heard from for too long.
-    Down,
-    /// Handing its data to other nodes before it leaves the cluster.
-    Leaving,
-    /// Out of service or being drained. Stays a member.
-    Draining,
-}
-
-impl MemberState {
-    /// The state as in the API.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Up => "up",
-            Self::Down => "down",
-            Self::Leaving => "leaving",
-            Self::Draining => "draining",
-        }
+cluster_proto::words! {
+    /// State of a member.
+    #[derive(Serialize, Deserialize, ToSchema)]
+    #[serde(rename_all = "lowercase")]
+    pub enum MemberState {
+        /// Working normally.
+        Up = "up",
+        /// Not heard from for too long.
+        Down = "down",
+        /// Handing its data to other nodes before it leaves the cluster.
+        Leaving = "leaving",
+        /// Out of service or being drained. Stays a member.
+        Draining = "draining",
     }
 }
 

@@ -135,29 +135,19 @@ pub struct RoomView {
     pub uses: Vec<RoomUse>,
 }
 
-/// The level of use of a disk or memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum RoomState {
-    /// There is room.
-    Fine,
-    /// Little is left, or it will be tight within a day.
-    Filling,
-    /// The queues of absent sessions are limited to a fair share.
-    Tight,
-    /// New data is refused.
-    Full,
-}
-
-impl RoomState {
-    /// The name in the API.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Fine => "fine",
-            Self::Filling => "filling",
-            Self::Tight => "tight",
-            Self::Full => "full",
-        }
+cluster_proto::words! {
+    /// The level of use of a disk or memory.
+    #[derive(Serialize, Deserialize, ToSchema)]
+    #[serde(rename_all = "lowercase")]
+    pub enum RoomState {
+        /// There is room.
+        Fine = "fine",
+        /// Little is left, or it will be tight within a day.
+        Filling = "filling",
+        /// The queues of absent sessions are limited to a fair share.
+        Tight = "tight",
+        /// New data is refused.
+        Full = "full",
     }
 }
 
@@ -196,23 +186,15 @@ pub struct ShardView {
     pub complete: bool,
 }
 
-/// Severity of an alarm.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Clients are affected, or will be soon.
-    Critical,
-    /// Some messages are delayed or dropped, or one more failure may affect clients.
-    Warning,
-}
-
-impl Severity {
-    /// The severity as in the API.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Warning => "warning",
-        }
+cluster_proto::words! {
+    /// Severity of an alarm.
+    #[derive(PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+    #[serde(rename_all = "lowercase")]
+    pub enum Severity {
+        /// Clients are affected, or will be soon.
+        Critical = "critical",
+        /// Some messages are delayed or dropped, or one more failure may affect clients.
+        Warning = "warning",
     }
 }
 

@@ -94,34 +94,21 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// The method that has authenticated a client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LoginMethod {
-    /// No credentials.
-    Anonymous,
-    /// A client certificate.
-    Certificate,
-    /// A password in the CONNECT.
-    Password,
-    /// A SCRAM exchange.
-    Scram,
-    /// A token.
-    Jwt,
-    /// The login service.
-    Http,
-}
-
-impl LoginMethod {
-    /// The method's name in the audit log.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Anonymous => "anonymous",
-            Self::Certificate => "certificate",
-            Self::Password => "password",
-            Self::Scram => "scram",
-            Self::Jwt => "jwt",
-            Self::Http => "http",
-        }
+cluster::proto::words! {
+    /// The method that has authenticated a client.
+    pub enum LoginMethod {
+        /// No credentials.
+        Anonymous = "anonymous",
+        /// A client certificate.
+        Certificate = "certificate",
+        /// A password in the CONNECT.
+        Password = "password",
+        /// A SCRAM exchange.
+        Scram = "scram",
+        /// A token.
+        Jwt = "jwt",
+        /// The login service.
+        Http = "http",
     }
 }
 

@@ -26,24 +26,17 @@ const DISK_COPIES: u64 = 2;
 /// The same holds for memory, while collections grow and checkpoints are prepared.
 const MEMORY_COPIES: i64 = 2;
 
-/// A resource that stored data takes on a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Resource {
-    /// The volume of the data directory.
-    Disk,
-    /// The memory budget.
-    Memory,
+cluster_proto::words! {
+    /// A resource that stored data takes on a node.
+    pub enum Resource {
+        /// The volume of the data directory.
+        Disk = "disk",
+        /// The memory budget.
+        Memory = "memory",
+    }
 }
 
 impl Resource {
-    /// The name in metric labels and logs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Disk => "disk",
-            Self::Memory => "memory",
-        }
-    }
-
     /// The reason for a refusal, with its remedy.
     pub fn advice(self) -> &'static str {
         match self {
