@@ -5,7 +5,8 @@ use crate::{
 };
 
 /// The type of a packet: the high four bits of its first byte. (2.1.2)
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::FromRepr, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 #[repr(u8)]
 #[allow(
     missing_docs,
@@ -32,23 +33,7 @@ pub enum PacketType {
 impl PacketType {
     /// The name in the specification, for logs and metric labels.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Connect => "CONNECT",
-            Self::ConnAck => "CONNACK",
-            Self::Publish => "PUBLISH",
-            Self::PubAck => "PUBACK",
-            Self::PubRec => "PUBREC",
-            Self::PubRel => "PUBREL",
-            Self::PubComp => "PUBCOMP",
-            Self::Subscribe => "SUBSCRIBE",
-            Self::SubAck => "SUBACK",
-            Self::Unsubscribe => "UNSUBSCRIBE",
-            Self::UnsubAck => "UNSUBACK",
-            Self::PingReq => "PINGREQ",
-            Self::PingResp => "PINGRESP",
-            Self::Disconnect => "DISCONNECT",
-            Self::Auth => "AUTH",
-        }
+        self.into()
     }
 
     /// The first byte of a packet of this type. For all types but PUBLISH its low four bits are
@@ -65,24 +50,7 @@ impl PacketType {
     }
 
     pub(crate) fn from_first_byte(byte: u8) -> Option<Self> {
-        Some(match byte >> 4 {
-            1 => Self::Connect,
-            2 => Self::ConnAck,
-            3 => Self::Publish,
-            4 => Self::PubAck,
-            5 => Self::PubRec,
-            6 => Self::PubRel,
-            7 => Self::PubComp,
-            8 => Self::Subscribe,
-            9 => Self::SubAck,
-            10 => Self::Unsubscribe,
-            11 => Self::UnsubAck,
-            12 => Self::PingReq,
-            13 => Self::PingResp,
-            14 => Self::Disconnect,
-            15 => Self::Auth,
-            _ => return None,
-        })
+        Self::from_repr(byte >> 4)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::sink::{Counter, Sink};
 use crate::types::{QoS, UserProperties};
 
 /// The identifier of a property. (2.2.2.2)
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::FromRepr)]
 #[repr(u8)]
 pub(crate) enum PropertyId {
     PayloadFormatIndicator = 0x01,
@@ -133,7 +133,7 @@ impl<'a> PropertyReader<'a> {
             return Ok(None);
         }
         let byte = self.reader.u8()?;
-        let id = PropertyId::from_byte(byte).ok_or(DecodeError::malformed("unknown property"))?;
+        let id = PropertyId::from_repr(byte).ok_or(DecodeError::malformed("unknown property"))?;
         self.check_allowed(id)?;
         id.read_value(&mut self.reader).map(Some)
     }
@@ -195,39 +195,6 @@ impl<'a> PropertyReader<'a> {
 }
 
 impl PropertyId {
-    fn from_byte(byte: u8) -> Option<Self> {
-        Some(match byte {
-            0x01 => Self::PayloadFormatIndicator,
-            0x02 => Self::MessageExpiryInterval,
-            0x03 => Self::ContentType,
-            0x08 => Self::ResponseTopic,
-            0x09 => Self::CorrelationData,
-            0x0B => Self::SubscriptionIdentifier,
-            0x11 => Self::SessionExpiryInterval,
-            0x12 => Self::AssignedClientIdentifier,
-            0x13 => Self::ServerKeepAlive,
-            0x15 => Self::AuthenticationMethod,
-            0x16 => Self::AuthenticationData,
-            0x17 => Self::RequestProblemInformation,
-            0x18 => Self::WillDelayInterval,
-            0x19 => Self::RequestResponseInformation,
-            0x1A => Self::ResponseInformation,
-            0x1C => Self::ServerReference,
-            0x1F => Self::ReasonString,
-            0x21 => Self::ReceiveMaximum,
-            0x22 => Self::TopicAliasMaximum,
-            0x23 => Self::TopicAlias,
-            0x24 => Self::MaximumQoS,
-            0x25 => Self::RetainAvailable,
-            0x26 => Self::UserProperty,
-            0x27 => Self::MaximumPacketSize,
-            0x28 => Self::WildcardSubscriptionAvailable,
-            0x29 => Self::SubscriptionIdentifierAvailable,
-            0x2A => Self::SharedSubscriptionAvailable,
-            _ => return None,
-        })
-    }
-
     /// Whether a section may have the property: the table in section 2.2.2.2, and the
     /// restrictions for clients and servers.
     fn may_be_in(self, section: PropertySection, from_server: bool) -> bool {
@@ -343,7 +310,7 @@ impl PropertyId {
 /// Reads a property from a section that has been checked, or that
 /// [`Publication`](crate::Publication) has written.
 pub(crate) fn read_checked<'a>(reader: &mut Reader<'a>) -> Option<Property<'a>> {
-    let id = PropertyId::from_byte(reader.u8().ok()?)?;
+    let id = PropertyId::from_repr(reader.u8().ok()?)?;
     id.read_value(reader).ok()
 }
 

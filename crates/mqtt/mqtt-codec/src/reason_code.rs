@@ -4,7 +4,7 @@ use crate::error::DecodeError;
 use crate::packet::PacketType;
 
 /// The result of an operation. Codes from 0x80 on are errors. (2.4)
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, strum::FromRepr)]
 #[repr(u8)]
 pub enum ReasonCode {
     /// Success, normal disconnection, or QoS 0 granted.
@@ -117,7 +117,7 @@ impl ReasonCode {
 
     /// Decodes the reason code of a `packet` sent by a server or by a client.
     pub(crate) fn decode(value: u8, packet: PacketType, from_server: bool) -> Result<Self, DecodeError> {
-        let code = Self::try_from(value).map_err(|_| DecodeError::malformed("unknown reason code"))?;
+        let code = Self::from_repr(value).ok_or_else(|| DecodeError::malformed("unknown reason code"))?;
         if code.may_be_in(packet, from_server) {
             Ok(code)
         } else {
@@ -156,58 +156,5 @@ impl ReasonCode {
             PacketType::Auth => matches!(self.code(), 0x18 | 0x19),
             _ => false,
         }
-    }
-}
-
-impl TryFrom<u8> for ReasonCode {
-    type Error = u8;
-
-    fn try_from(value: u8) -> Result<Self, u8> {
-        Ok(match value {
-            0x00 => Self::Success,
-            0x01 => Self::GrantedQoS1,
-            0x02 => Self::GrantedQoS2,
-            0x04 => Self::DisconnectWithWillMessage,
-            0x10 => Self::NoMatchingSubscribers,
-            0x11 => Self::NoSubscriptionExisted,
-            0x18 => Self::ContinueAuthentication,
-            0x19 => Self::ReAuthenticate,
-            0x80 => Self::UnspecifiedError,
-            0x81 => Self::MalformedPacket,
-            0x82 => Self::ProtocolError,
-            0x83 => Self::ImplementationSpecificError,
-            0x84 => Self::UnsupportedProtocolVersion,
-            0x85 => Self::ClientIdentifierNotValid,
-            0x86 => Self::BadUserNameOrPassword,
-            0x87 => Self::NotAuthorized,
-            0x88 => Self::ServerUnavailable,
-            0x89 => Self::ServerBusy,
-            0x8A => Self::Banned,
-            0x8B => Self::ServerShuttingDown,
-            0x8C => Self::BadAuthenticationMethod,
-            0x8D => Self::KeepAliveTimeout,
-            0x8E => Self::SessionTakenOver,
-            0x8F => Self::TopicFilterInvalid,
-            0x90 => Self::TopicNameInvalid,
-            0x91 => Self::PacketIdentifierInUse,
-            0x92 => Self::PacketIdentifierNotFound,
-            0x93 => Self::ReceiveMaximumExceeded,
-            0x94 => Self::TopicAliasInvalid,
-            0x95 => Self::PacketTooLarge,
-            0x96 => Self::MessageRateTooHigh,
-            0x97 => Self::QuotaExceeded,
-            0x98 => Self::AdministrativeAction,
-            0x99 => Self::PayloadFormatInvalid,
-            0x9A => Self::RetainNotSupported,
-            0x9B => Self::QoSNotSupported,
-            0x9C => Self::UseAnotherServer,
-            0x9D => Self::ServerMoved,
-            0x9E => Self::SharedSubscriptionsNotSupported,
-            0x9F => Self::ConnectionRateExceeded,
-            0xA0 => Self::MaximumConnectTime,
-            0xA1 => Self::SubscriptionIdentifiersNotSupported,
-            0xA2 => Self::WildcardSubscriptionsNotSupported,
-            other => return Err(other),
-        })
     }
 }

@@ -97,7 +97,7 @@ fn user_properties(version: ProtocolVersion) -> BoxedStrategy<UserProperties> {
 fn reason(version: ProtocolVersion, codes: &'static [u8]) -> BoxedStrategy<ReasonCode> {
     if version == ProtocolVersion::V5 {
         prop::sample::select(codes)
-            .prop_map(|code| ReasonCode::try_from(code).unwrap())
+            .prop_map(|code| ReasonCode::from_repr(code).unwrap())
             .boxed()
     } else {
         Just(ReasonCode::Success).boxed()
@@ -231,7 +231,7 @@ fn connack(version: ProtocolVersion) -> BoxedStrategy<Packet> {
                 let present = present && code == 0 && version == ProtocolVersion::V3_1_1;
                 Packet::ConnAck(Box::new(ConnAck::new(
                     present,
-                    ReasonCode::try_from(code).unwrap(),
+                    ReasonCode::from_repr(code).unwrap(),
                 )))
             })
             .boxed();
@@ -358,7 +358,7 @@ fn suback(version: ProtocolVersion) -> impl Strategy<Value = Packet> {
     } else {
         &[0, 1, 2, 0x80]
     };
-    let codes = prop::sample::select(codes).prop_map(|code| ReasonCode::try_from(code).unwrap());
+    let codes = prop::sample::select(codes).prop_map(|code| ReasonCode::from_repr(code).unwrap());
     (
         packet_id(),
         vec(codes, 1..5),
