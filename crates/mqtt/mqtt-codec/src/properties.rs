@@ -122,6 +122,25 @@ impl<'a> PropertyReader<'a> {
         })
     }
 
+    /// Reads the property section of an acknowledgement: its reason string and user properties.
+    pub(crate) fn diagnostics(
+        reader: &mut Reader<'a>,
+        packet: PacketType,
+        context: &Context,
+    ) -> Result<(Option<ByteString>, UserProperties), DecodeError> {
+        let mut properties = Self::new(reader, PropertySection::Packet(packet), context)?;
+        let mut reason_string = None;
+        let mut user_properties = UserProperties::new();
+        while let Some(property) = properties.next()? {
+            match property {
+                Property::ReasonString(value) => reason_string = Some(properties.own_str(value)),
+                Property::UserProperty(name, value) => user_properties.push(properties.own_pair(name, value)),
+                _ => return Err(Self::unexpected()),
+            }
+        }
+        Ok((reason_string, user_properties))
+    }
+
     /// The bytes that have not been read.
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.reader.rest()

@@ -5,9 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
-};
+use crate::properties::{PropertyId, PropertyReader, PutProperty, WriteProperties, put_section};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -45,30 +43,12 @@ impl Acknowledgement {
         if context.is_v5() && !reader.is_empty() {
             acknowledgement.reason_code = ReasonCode::decode(reader.u8()?, packet, context.from_server)?;
             if !reader.is_empty() {
-                acknowledgement.decode_properties(packet, &mut reader, context)?;
+                (acknowledgement.reason_string, acknowledgement.user_properties) =
+                    PropertyReader::diagnostics(&mut reader, packet, context)?;
             }
         }
         reader.finish()?;
         Ok(acknowledgement)
-    }
-
-    fn decode_properties(
-        &mut self,
-        packet: PacketType,
-        reader: &mut Reader<'_>,
-        context: &Context,
-    ) -> Result<(), DecodeError> {
-        let mut properties = PropertyReader::new(reader, PropertySection::Packet(packet), context)?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::ReasonString(value) => self.reason_string = Some(properties.own_str(value)),
-                Property::UserProperty(name, value) => {
-                    self.user_properties.push(properties.own_pair(name, value))
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
-        Ok(())
     }
 
     pub(crate) fn write<S: Sink>(&self, version: ProtocolVersion, out: &mut S) {

@@ -5,9 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
-};
+use crate::properties::{PropertyId, PropertyReader, PutProperty, WriteProperties, put_section};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -44,17 +42,8 @@ impl SubAck {
     pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
         let mut suback = Self::new(reader.packet_id()?, Vec::new());
-        let mut properties =
-            PropertyReader::new(&mut reader, PropertySection::Packet(PacketType::SubAck), context)?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::ReasonString(value) => suback.reason_string = Some(properties.own_str(value)),
-                Property::UserProperty(name, value) => {
-                    suback.user_properties.push(properties.own_pair(name, value));
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
+        (suback.reason_string, suback.user_properties) =
+            PropertyReader::diagnostics(&mut reader, PacketType::SubAck, context)?;
         while !reader.is_empty() {
             let code = reader.u8()?;
             if !context.is_v5() && !matches!(code, 0..=2 | Self::FAILURE) {

@@ -5,9 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
-};
+use crate::properties::{PropertyId, PropertyReader, PutProperty, WriteProperties, put_section};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -40,20 +38,8 @@ impl UnsubAck {
     pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
         let mut unsuback = Self::new(reader.packet_id()?, Vec::new());
-        let mut properties = PropertyReader::new(
-            &mut reader,
-            PropertySection::Packet(PacketType::UnsubAck),
-            context,
-        )?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::ReasonString(value) => unsuback.reason_string = Some(properties.own_str(value)),
-                Property::UserProperty(name, value) => {
-                    unsuback.user_properties.push(properties.own_pair(name, value));
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
+        (unsuback.reason_string, unsuback.user_properties) =
+            PropertyReader::diagnostics(&mut reader, PacketType::UnsubAck, context)?;
         if context.is_v5() {
             while !reader.is_empty() {
                 let code = ReasonCode::decode(reader.u8()?, PacketType::UnsubAck, context.from_server)?;
