@@ -40,15 +40,10 @@ impl ProtocolError {
 
 impl From<DecodeError> for ProtocolError {
     fn from(error: DecodeError) -> Self {
-        let DecodeError {
-            reason_code,
-            detail,
-            limit,
-        } = error;
         Self {
-            reason_code,
-            detail,
-            limit,
+            reason_code: error.reason_code,
+            detail: error.detail,
+            limit: error.limit,
         }
     }
 }

@@ -39,7 +39,7 @@ const DOUBLING_MS: u64 = 800;
 const OPENING_SIZE: u16 = 10;
 const OPENING_MS: u64 = 1000;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SendWindow {
     size: u16,
     min: u16,
@@ -70,8 +70,9 @@ pub(crate) struct SendWindow {
 }
 
 /// The messages in flight, at the last call of `follow`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Flight {
+    #[default]
     CaughtUp,
     /// None was acknowledged since the first was sent.
     Unanswered,
@@ -85,19 +86,7 @@ impl SendWindow {
             size: min,
             min,
             max,
-            newest: None,
-            new_acknowledgements: 0,
-            in_period: 0,
-            in_last_period: 0,
-            response_ms: 0,
-            last_event_ms: 0,
-            period_age_ms: 0,
-            longest_gap_ms: 0,
-            doubles_at_ms: 0,
-            is_doubling: false,
-            is_opening: false,
-            has_thin_line: false,
-            flight: Flight::CaughtUp,
+            ..Self::default()
         }
     }
 

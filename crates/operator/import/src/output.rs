@@ -38,7 +38,7 @@ impl User {
 
 /// A configuration with its password and rules files. Listeners are written first, then the other
 /// sections in the order in which they were first used, then the integrations.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Output {
     /// Description of the imported file, for comments.
     source: &'static str,
@@ -142,14 +142,7 @@ impl Output {
     pub(super) fn new(source: &'static str) -> Self {
         Self {
             source,
-            sections: Vec::new(),
-            listeners: Vec::new(),
-            integrations: Vec::new(),
-            commented: Vec::new(),
-            is_private: false,
-            users: None,
-            rules: None,
-            files: Vec::new(),
+            ..Self::default()
         }
     }
 

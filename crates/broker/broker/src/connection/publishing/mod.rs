@@ -62,6 +62,7 @@ pub(super) struct Publishing {
 }
 
 /// Messages in progress, and caches.
+#[derive(Default)]
 struct Work {
     /// The cached routes and unsent batches. They are dropped when the client is idle.
     publisher: Option<Box<Publisher<PacketId>>>,
@@ -155,22 +156,7 @@ impl Publishing {
             order: Order::new(has_earlier, will_topic),
             patience: Patience::new(client.node.steady_ms()),
             released: Arc::default(),
-            work: Work {
-                publisher: None,
-                entered: None,
-                pending: VecDeque::new(),
-                wait: None,
-                pipeline: None,
-                caught_up: None,
-                withheld: None,
-                parts: Vec::new(),
-                batches_under_way: 0,
-                deliveries: 0,
-                releases_under_way: 0,
-                congested: false,
-                is_contested: false,
-                is_ending: false,
-            },
+            work: Work::default(),
         }
     }
 
