@@ -96,14 +96,6 @@ pub enum ReasonCode {
     WildcardSubscriptionsNotSupported = 0xA2,
 }
 
-#[allow(non_upper_case_globals, reason = "aliases of a variant read like variants")]
-impl ReasonCode {
-    /// 0x00 in DISCONNECT.
-    pub const NormalDisconnection: Self = Self::Success;
-    /// 0x00 in SUBACK.
-    pub const GrantedQoS0: Self = Self::Success;
-}
-
 impl ReasonCode {
     /// The code on the wire.
     pub fn code(self) -> u8 {
