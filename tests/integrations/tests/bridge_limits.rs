@@ -166,7 +166,7 @@ async fn without_the_bridge_bit_topics_are_subscribed_eight_filters_at_a_time() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_bridge_bit_a_two_way_topic_is_bridged_and_makes_no_loop() -> Result<()> {
+async fn without_the_bridge_bit_a_two_way_topic_has_no_echo_and_no_loop() -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let keys = "kind = 'mqtt'\nversion = '3.1.1'\nfrom = ['lamp']\nsubscribe = ['lamp']";
     let edge = node_with(&format!("{keys}\nurl = '{}'", listener.local_addr()?))?;
@@ -182,9 +182,8 @@ async fn without_the_bridge_bit_a_two_way_topic_is_bridged_and_makes_no_loop() -
             "{packet:?}"
         );
         peer.send_raw(b"\x40\x02\0\x01").await?;
-        ensure!(next_message(&mut here).await?.1 == own);
-        // The first is the echo. If either went out again, it would precede the next own message.
-        let payloads = [own, "other"];
+        // Only the first is the echo.
+        let payloads = [own, own, "other"];
         send_down(
             &mut peer,
             payloads.into_iter().map(|payload| Message::new("lamp", payload)),

@@ -6,6 +6,7 @@
 
 mod connect;
 mod copy;
+mod echoes;
 mod inbound;
 mod letters;
 mod link;
@@ -37,6 +38,7 @@ use crate::pace::Backoff;
 use crate::target::{Context, Target};
 use crate::template::payload_of;
 use copy::Cursors;
+use echoes::Echoes;
 pub(crate) use letters::is_incoming;
 use link::Link;
 use mirror::Mirror;
@@ -226,6 +228,7 @@ impl Bridge {
                         &accepted,
                         is_session_unknown,
                     );
+                    self.mirror.lock().link.echoes = (!needs_no_fallback).then(Echoes::default);
                     let failure = self
                         .run_link(&mut link, &mut queue, context, &accepted, &mut cursors)
                         .await;

@@ -17,7 +17,8 @@ const READ_BYTES: usize = 32 << 10;
 /// by an empty one, which the next CONNACK reports as present.
 ///
 /// Sets `needs_no_fallback` once the broker has accepted the complete CONNECT. If it closes the
-/// connection later, it is only restarting or busy, and a fallback would cost the session.
+/// connection later, it is only restarting or busy, and a fallback would cost the session. It is
+/// clear after a connect without the bridge bit.
 pub(super) async fn connect(
     settings: &Settings,
     context: &Context,
@@ -45,10 +46,9 @@ pub(super) async fn connect(
     if !connect.is_bridge || !error.may_be_version {
         return Err(error.failure);
     }
-    // The broker may then send the bridge's own messages back. They make no loop, since the bridge
-    // forwards nothing that it has received.
     connect.is_bridge = false;
     let second = attempt(settings, connect, is_session_unknown).await;
+    *needs_no_fallback &= second.is_err();
     second.map_err(|error| error.failure)
 }
 

@@ -88,7 +88,7 @@ impl<'a> Inbound<'a> {
     }
 
     /// Queues the acknowledgement of a message. False: the message has found no room.
-    fn queue_acknowledgement(&mut self, id: Option<PacketId>, qos: QoS) -> bool {
+    pub(super) fn queue_acknowledgement(&mut self, id: Option<PacketId>, qos: QoS) -> bool {
         self.has_skipped |= !self.has_room() && waits_for_disk(self.context);
         if self.has_skipped {
             let is_lost = id.is_none();

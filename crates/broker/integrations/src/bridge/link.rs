@@ -261,7 +261,7 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    /// Passes a message on, unless it only answers a read of the comparison.
+    /// Passes a message on, unless it is an echo or only answers a read of the comparison.
     fn receive_message(&mut self, publish: Publish) -> Result<(), Failure> {
         let topics = &self.settings.topics;
         let message = &publish.publication;
@@ -279,7 +279,10 @@ impl<'a> Link<'a> {
         if !is_qos_0 {
             mirror.link.queued_at = Some(Instant::now());
         }
-        if !is_answer {
+        let echoes = mirror.link.echoes.as_mut();
+        if !publish.retain && echoes.is_some_and(|echoes| echoes.take(message, Instant::now())) {
+            self.inbound.queue_acknowledgement(publish.packet_id, publish.qos);
+        } else if !is_answer {
             self.inbound.add(publish, is_replay);
         } else if !mirror.is_comparing()
             && let Some(id) = PacketId::new(PACKET_ID - 1)

@@ -10,6 +10,8 @@ use hash_maps::{HashMap, HashSet};
 use mqtt_codec::Publication;
 use tokio::time::Instant;
 
+use super::echoes::Echoes;
+
 /// Most topics that are remembered. Further values count as changed.
 const TOPICS_MAX: usize = 2_000_000;
 /// Connections that may end in a row during a read. Some brokers disconnect for a denied filter.
@@ -59,6 +61,8 @@ pub(super) struct LinkFacts {
     pub(super) value_at: Option<Instant>,
     pub(super) fragment_at: Option<Instant>,
     pub(super) is_paused: bool,
+    /// Set if the connection lacks the bridge bit.
+    pub(super) echoes: Option<Echoes>,
 }
 
 #[derive(Default)]
@@ -70,7 +74,7 @@ struct RemoteTopic {
     is_confirmed: bool,
 }
 
-fn hash(bytes: impl AsRef<[u8]>) -> u64 {
+pub(super) fn hash(bytes: impl AsRef<[u8]>) -> u64 {
     FixedState::default().hash_one(bytes.as_ref())
 }
 

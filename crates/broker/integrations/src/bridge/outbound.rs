@@ -6,6 +6,7 @@ use broker::operator::Operator;
 use flotilla_client::net::{Accepted, Connection, describe};
 use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Submission;
 use super::mirror::Mirror;
@@ -142,6 +143,12 @@ impl<'a> Outbound<'a> {
             _ => PacketId::new(place as u16 + 1),
         };
         let publication = Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload);
+        if self.settings.topics.may_loop
+            && let Some(echoes) = &mut self.mirror.lock().link.echoes
+            && self.settings.topics.subscriptions_for(publication.topic()) > 0
+        {
+            echoes.expect(&publication, Instant::now());
+        }
         let packet = Packet::Publish(Publish {
             dup: false,
             qos: self.qos,
