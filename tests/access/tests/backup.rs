@@ -234,10 +234,10 @@ fn an_exact_restore_does_not_take_a_404_for_a_removal() -> Result<()> {
     let address = proxy(world.broker.admin_addr(), |request| {
         request.starts_with("DELETE").then_some((404, "not here"))
     })?;
-    let line = format!("restore --exact {}", token_flag(&world));
+    let line = format!("restore --exact --overwrite {}", token_flag(&world));
     let error = harness::ctl(address, &line, &backup).unwrap_err();
     ensure!(error.to_string().contains("intruder is not removed"), "{error}");
-    ctl(&world, "restore --exact", &backup)?;
+    ctl(&world, "restore --exact --overwrite", &backup)?;
     ensure!(!ctl(&world, "users", "")?.contains("intruder"));
     Ok(())
 }

@@ -286,6 +286,12 @@ async fn drill(open: &str, column: usize) -> Result<()> {
     let new = drill.rehearse(&drill.lose_the_original().await?).await?;
     drill.answers.store(true, Relaxed);
     ctl(new.admin_addr(1), open)?;
+    if !open.contains("--replace") {
+        for name in ["hook", "out"] {
+            ensure!(ctl(new.admin_addr(1), &format!("integrations show {name}"))?.contains("paused"));
+            ctl(new.admin_addr(1), &format!("integrations resume {name}"))?;
+        }
+    }
     let mut returned = Vec::new();
     for number in 0..COUNT {
         returned.push(with_will(new.mqtt_addr(number % 3), BACK, number).await?);

@@ -236,12 +236,17 @@ fn restore_into_the_same_cluster_sets_timers_only_on_request() -> Result<()> {
     ctl(admin, "timers cancel --filter pump", "")?;
     expect(
         admin,
-        &format!("restore {path}"),
+        &format!("restore {path} --overwrite"),
         0,
         "left out the timer for \"pump\"",
     )?;
     ensure!(all_items(admin, "timers?")?.is_empty());
-    expect(admin, &format!("restore {path} --all-timers"), 0, "1 timers set")?;
+    expect(
+        admin,
+        &format!("restore {path} --overwrite --all-timers"),
+        0,
+        "1 timers set",
+    )?;
     Ok(())
 }
 

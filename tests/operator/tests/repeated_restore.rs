@@ -74,7 +74,7 @@ async fn use_up(node: &Broker, counts: &mut BTreeMap<String, u32>) -> Result<()>
                     .entry(String::from_utf8_lossy(&payload).into())
                     .or_default() += 1;
             }
-            json_of(node, "clients/door").is_ok_and(|door| door["queued_messages"] == 0)
+            json_of(node, "clients/door").is_ok_and(|door| door["session"]["queued_messages"] == 0)
         },
         LIMIT,
     )

@@ -617,8 +617,9 @@ fn a_command_that_finds_no_room_has_no_outcome_until_a_later_restore_brings_it()
     };
     restore(&mut shard, with_room_for(1));
     assert_eq!(shard.payloads("c"), ["saved 2"]);
-    assert_eq!(shard.drain_outbox(), [""; 0]);
+    assert_eq!(shard.drain_outbox(), ["c saved 2 Waiting"]);
     restore(&mut shard, with_room_for(10));
     assert_eq!(visit(&mut shard), ["saved 2", "saved 3", "saved 4"]);
-    assert_eq!(shard.drain_outbox().len(), 3);
+    let delivered = [2, 3, 4].map(|number| format!("c saved {number} Delivered"));
+    assert_eq!(shard.drain_outbox(), delivered);
 }

@@ -75,7 +75,10 @@ fn expect_restore_only_on_request(release: &Release<'_>, restore: &str) -> Resul
         "the rollback has restored again"
     );
 
-    release.shell(&restore.replace("=latest", "=latest,backup.restoreId=again"))?;
+    release.shell(&restore.replace(
+        "=latest",
+        "=latest,backup.restoreId=again,backup.restoreOverwrites=true",
+    ))?;
     ensure!(
         release.shell(&list)?.contains("obsolete"),
         "the restore was not repeated"
