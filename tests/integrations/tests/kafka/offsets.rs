@@ -142,7 +142,7 @@ async fn the_own_position_does_not_hold_for_a_topic_that_was_created_during_a_pa
 #[cfg_attr(missing = "apache-kafka", ignore = "needs apache-kafka")]
 async fn a_lost_tail_is_noticed_among_the_markers_of_transactions() -> Result<()> {
     let mut kafka = ApacheKafka::new(1).await?;
-    let node = node_with(&format!("{}{CONSUME}", kafka.plain_keys()))?;
+    let mut node = node_with(&format!("{}{CONSUME}", kafka.plain_keys()))?;
     let mut door = commanded_device(&node, "door").await?;
     transact(&kafka, "old", &[1]).await?;
     expect(&mut door, "old", 0..1).await?;
@@ -157,14 +157,15 @@ async fn a_lost_tail_is_noticed_among_the_markers_of_transactions() -> Result<()
         }
         expect(&mut door, "last", 0..2).await?;
         backup_at(node.admin_addr(), end + if has_markers { 4 } else { 2 }).await?;
-        ctl(node.admin_addr(), "integrations pause out")?;
-        wait_state(node.admin_addr(), "paused").await?;
+        door.disconnect().await?;
+        block_in_place(|| node.stop())?;
         kafka.kill(0);
         let segment = std::fs::File::options().write(true).open(kafka.segment())?;
         segment.set_len(synced)?;
         kafka.start().await?;
         transact(&kafka, "new", &sizes).await?;
-        ctl(node.admin_addr(), "integrations resume out")?;
+        block_in_place(|| node.restart())?;
+        door = resume(&node, "door").await?;
         let count = sizes.iter().sum();
         expect(&mut door, "new", 0..count).await?;
         end += count as u64 + 2;
