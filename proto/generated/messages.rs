@@ -2675,9 +2675,6 @@ pub struct Subscribed {
     /// The index of this entry, which is the version of those routes.
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// A restore has added subscriptions of which the session's connection does not know.
-    #[prost(bool, tag = "4")]
-    pub needs_reconnect: bool,
 }
 /// The answer to `Unannounce`: the filters that were withdrawn.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

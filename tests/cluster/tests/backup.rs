@@ -63,7 +63,7 @@ async fn restored_sessions_continue_in_a_new_cluster_with_their_messages() -> Re
     ensure!(restored.status.code() == Some(3), "{restored:?}");
     std::fs::write(&file, &text)?;
     let restored = restore(&found, &file)?;
-    // Such a file only creates missing sessions, so the three messages of that client are left out.
+    // A file of sessions only creates missing sessions, so the three messages of that client are left out.
     ensure!(restored.status.code() == Some(3), "{restored:?}");
     let told = String::from_utf8_lossy(&restored.stderr);
     ensure!(told.contains("device-0: it has a session here"), "{told}");

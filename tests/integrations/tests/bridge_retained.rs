@@ -204,3 +204,45 @@ async fn more_values_than_the_remote_queue_holds_arrive() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "mosquitto", ignore = "needs mosquitto")]
+async fn a_replacement_sets_no_remote_value_back_and_takes_the_later_ones_of_two_way_topics() -> Result<()> {
+    let mosquitto = Mosquitto::new().await?;
+    let remote = mosquitto.address;
+    let keys = format!("kind = 'mqtt'\nurl = '{remote}'\nfrom = ['up/#']\nsubscribe = ['up/both']");
+    let old = node_with(&keys)?;
+    wait_state(old.admin_addr(), "running").await?;
+    retain(
+        old.mqtt_addr(),
+        &[("up/badge", "valid"), ("up/both", "old"), ("up/door", "open")],
+    )
+    .await?;
+    wait_drained(old.admin_addr()).await?;
+    let backup = ctl(old.admin_addr(), "backup")?;
+    retain(
+        old.mqtt_addr(),
+        &[("up/badge", ""), ("up/both", "new"), ("up/door", "locked")],
+    )
+    .await?;
+    wait_drained(old.admin_addr()).await?;
+    drop(old);
+
+    let mut there = news_of(remote, "up").await?;
+    let new = node(&format!(
+        "[cluster]\nawait_restore = true\n[integrations.out]\n{keys}"
+    ))?;
+    harness::ctl(new.admin_addr(), "restore --keep-closed", &backup)?;
+    ensure!(ctl(new.admin_addr(), "retained show $SYS/broker/connection/out/state").is_err());
+    // The comparison sends this value last, and only the comparison sends it.
+    harness::ctl(
+        new.admin_addr(),
+        "retained restore",
+        r#"{"topic": "up/last", "payload": "1"}"#,
+    )?;
+    ctl(new.admin_addr(), "cluster open --replace")?;
+    expect(&mut there, "up/last", "1", true).await?;
+    skip_to(&mut watcher(new.mqtt_addr(), "up/both").await?, "up/both", "new")
+        .await
+        .map(drop)
+}

@@ -224,7 +224,7 @@ async fn an_exact_restore_removes_within_its_scope_and_opens_nothing() -> Result
     ensure!(preview["removals"] == removals, "{preview}");
     ensure!(column(&node, "users", "name")?[2] == "acme.guest");
     ensure!(refusal(&node, "restore --exact --only rules", &acme).contains("lacks the part `rules`"));
-    ctl_json(&node, "restore --exact", &acme)?;
+    ctl_json(&node, "restore --exact --overwrite", &acme)?;
     ensure!(column(&node, "users", "name")? == json!(["acme.anna", "acme.device", "beta.bob"]));
     ensure!(column(&node, "users", "hash")?[1].is_null());
     ensure!(column(&node, "bans", "expires_in_s")?[0].is_u64());
@@ -378,6 +378,7 @@ async fn a_device_that_connects_before_the_restore_gets_its_queue_and_subscripti
     let old = node("")?;
     let mut device = Client::connect(old.mqtt_addr(), door()).await?;
     device.subscribe("commands", 1).await?;
+    device.subscribe("settings", 1).await?;
     device.subscribe("time", 0).await?;
     device.disconnect().await?;
     ctl(&old, "publish commands saved")?;
@@ -387,14 +388,40 @@ async fn a_device_that_connects_before_the_restore_gets_its_queue_and_subscripti
     let mut device = Client::connect(new.mqtt_addr(), door()).await?;
     device.subscribe("commands", 1).await?;
     ctl_json(&new, "restore", &backup)?;
-    device.drain_until_closed().await?;
-    let mut device = Client::connect(new.mqtt_addr(), door()).await?;
     ensure!(device.receive().await?.publication.payload() == "saved");
     ctl_json(&new, "restore", &backup)?;
+    ctl(&new, "publish settings eco")?;
+    ensure!(device.receive().await?.publication.payload() == "eco");
+    device.disconnect().await?;
+    let mut device = Client::connect(new.mqtt_addr(), door()).await?;
     ctl(&new, "publish time noon --qos 0")?;
     ensure!(device.receive().await?.publication.payload() == "noon");
     // A second backup may have the same commands.
     ensure!(refusal(&new, "restore", &ctl(&old, "backup")?).contains("exit status: 3"));
     ensure!(device.receive_all().await?.is_empty());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_a_tenant_or_of_parts_revives_nothing_but_undoes_each_deletion_of_the_tenant()
+-> Result<()> {
+    let node = node(TENANTS)?;
+    ctl(&node, "users add acme.anna --no-password")?;
+    ctl(&node, "publish acme/lamp on --retain")?;
+    let (acme, users) = (
+        ctl(&node, "backup --tenant acme")?,
+        ctl(&node, "backup --only users")?,
+    );
+    ctl(&node, "users remove acme.anna")?;
+    for backup in [&acme, &users] {
+        ensure!(refusal(&node, "restore", backup).contains("missing in the cluster: acme.anna"));
+    }
+    for _ in 0..2 {
+        ctl(&node, "tenants delete acme --yes")?;
+        ctl_json(&node, "restore --all-timers", &acme)?;
+        ctl(&node, "tenants resume acme")?;
+        ensure!(column(&node, "users", "name")? == json!(["acme.anna"]));
+        ensure!(column(&node, "retained", "payload")? == json!(["on"]));
+    }
     Ok(())
 }

@@ -188,12 +188,13 @@ impl Bridge {
             context,
             mirror: &self.mirror,
             requests,
+            has_session: accepted.session_present,
         };
         let takes_retained = self.settings.entry.passes_retain() && accepted.retain_available;
         tokio::select! {
             biased;
             failure = link.run(queue, &mut requested) => failure,
-            never = comparison.run(accepted.session_present, takes_retained, cursors) => match never {},
+            never = comparison.run(takes_retained, cursors) => match never {},
         }
     }
 

@@ -565,12 +565,11 @@ fn a_client_gets_its_saved_messages_once_whenever_it_connects_during_a_restore()
 }
 
 #[test]
-fn a_connected_client_keeps_its_own_messages_and_options_and_reconnects_for_missing_subscriptions() {
+fn a_connected_client_keeps_its_own_messages_and_options_and_gets_the_missing_ones() {
     let mut shard = keeping_messages();
     shard.subscriber("c", "a/#", 2);
     shard.append(message("a/1", "live", 2));
-    let responses = restore(&mut shard, numbered_lines(BACKUP));
-    assert!(matches!(&responses[0], Response::Subscribed(answer) if answer.needs_reconnect));
+    restore(&mut shard, numbered_lines(BACKUP));
     assert!(shard.has(|effect| matches!(effect, Effect::QueueGrew { .. })));
     assert_eq!(shard.payloads("c"), ["live", "saved 2", "saved 3", "saved 4"]);
     let subscriptions = shard.connect("c").subscriptions;

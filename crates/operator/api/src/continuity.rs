@@ -21,13 +21,15 @@ pub const SAVED_LINES_HEADER: &str = "flotilla-saved-lines";
 pub struct SavedLines {
     /// Id of the backup, 16 hexadecimal digits.
     pub backup: String,
-    /// The number of each item's line. Rules, a stream's messages, and each thousand entries of an
-    /// import have only one.
+    /// The number of each item's line. Rules, offsets, a stream's messages, and each thousand
+    /// entries of an import have only one.
     pub numbers: Vec<u64>,
     /// Lines that are restored, at the latest with this request. They keep the record short.
     pub done: Range<u64>,
     /// The backup is of another cluster.
     pub is_foreign: bool,
+    /// The tenant whose backup it is. Its deletion lets the lines be restored again.
+    pub tenant: Option<String>,
 }
 
 /// The cluster whose backup is being restored.

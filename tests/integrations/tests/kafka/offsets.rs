@@ -375,9 +375,15 @@ async fn a_replacement_goes_on_in_its_group_or_back_to_the_saved_offsets() -> Re
     block_in_place(|| harness::ctl(new.admin_addr(), "restore", &backup))?;
     let mut door = resume(&new, "door").await?;
     expect(&mut door, "outage", 0..5).await?;
-    block_in_place(|| harness::ctl(new.admin_addr(), "restore --only offsets", &backup))?;
-    expect(&mut door, "late", 0..5).await?;
-    expect(&mut door, "outage", 0..5).await?;
+    for rewind in ["restore --rewind-kafka", "restore --only offsets"] {
+        block_in_place(|| harness::ctl(new.admin_addr(), rewind, &backup))?;
+        expect(&mut door, "late", 0..5).await?;
+        expect(&mut door, "outage", 0..5).await?;
+    }
+    // A repeated full restore does not rewind again.
+    block_in_place(|| harness::ctl(new.admin_addr(), "restore --rewind-kafka", &backup))?;
+    produce_all(&kafka.producer()?, "last", 1).await?;
+    expect(&mut door, "last", 0..1).await?;
     block_in_place(|| new.stop())?;
 
     let third = node(&format!("[cluster]\nawait_restore = true\n{keys}"))?;
@@ -386,7 +392,8 @@ async fn a_replacement_goes_on_in_its_group_or_back_to_the_saved_offsets() -> Re
     let mut door = resume(&third, "door").await?;
     expect(&mut door, "late", 0..5).await?;
     expect(&mut door, "outage", 0..5).await?;
+    expect(&mut door, "last", 0..1).await?;
     // A backup does not depend on Kafka.
     kafka.kill(0);
-    backup_at(third.admin_addr(), 15).await.map(drop)
+    backup_at(third.admin_addr(), 16).await.map(drop)
 }

@@ -46,7 +46,7 @@ pub use crate::observe::trace::Subject;
 pub use crate::ops::rebalance::Share;
 pub use crate::ops::receipt::beginning;
 pub use places::WaitingPlace;
-pub use publish::{NewMessage, Outcome, Published};
+pub use publish::{NewMessage, Outcome, Published, RESTORING_PUBLISHER};
 pub use receipts::{ReceiptTally, ReceiverState};
 pub use runner::{DELETING_PUBLISHER, Feed, Runner};
 pub use sessions::Restored;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker::operator::NewMessage;
+use broker::operator::{NewMessage, RESTORING_PUBLISHER};
 use cluster::proto::Publication;
 use futures_util::future::join_all;
 use hash_maps::HashMap;
@@ -51,8 +51,8 @@ pub(super) async fn without_known(
             .expiry_s
             .map_or(0, |seconds| context.operator.now_ms() + u64::from(seconds) * 1000);
         let is_known = |value: &Publication| {
-            let is_own =
-                value.publisher != stream.name && outgoing.iter().any(|filter| overlap(filter, &value.topic));
+            let is_written_here = value.publisher != stream.name && value.publisher != RESTORING_PUBLISHER;
+            let is_own = is_written_here && outgoing.iter().any(|filter| overlap(filter, &value.topic));
             is_own
                 || value.payload == message.payload
                     && value.expires_at_ms.abs_diff(expires_at_ms) < EXPIRY_TOLERANCE_MS

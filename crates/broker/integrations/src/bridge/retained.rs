@@ -8,6 +8,7 @@ use std::convert::Infallible;
 
 use std::time::Duration;
 
+use broker::operator::RESTORING_PUBLISHER;
 use cluster::StreamError;
 use cluster::proto::{FilterList, Publication, Stream, change_integration::Field};
 use mqtt_codec::{Packet, PacketId, ProtocolVersion, QoS, RetainHandling, SubscriptionOptions};
@@ -50,18 +51,15 @@ pub(super) struct Comparison<'a> {
     pub(super) context: &'a Context,
     pub(super) mirror: &'a Mutex<Mirror>,
     pub(super) requests: mpsc::Sender<Vec<Packet>>,
+    /// The remote broker has kept the bridge's session, and so its data.
+    pub(super) has_session: bool,
 }
 
 impl Comparison<'_> {
     /// Runs until it is dropped with its connection. The next one continues at `cursors`, so that
     /// short connections get to the last topic too.
-    pub(super) async fn run(
-        &self,
-        has_session: bool,
-        takes_retained: bool,
-        cursors: &mut Cursors,
-    ) -> Infallible {
-        if !has_session {
+    pub(super) async fn run(&self, takes_retained: bool, cursors: &mut Cursors) -> Infallible {
+        if !self.has_session {
             cursors.clear();
         }
         if let Some(stream) = &self.context.stream {
@@ -69,7 +67,7 @@ impl Comparison<'_> {
             if sends {
                 self.record_loss(stream).await;
             }
-            self.fetch(stream, has_session).await;
+            self.fetch(stream).await;
             if sends {
                 self.keep_sending(&stream.name, cursors).await;
             }
@@ -102,7 +100,7 @@ impl Comparison<'_> {
     }
 
     /// Gets the remote values for the filters of `subscribe`.
-    async fn fetch(&self, stream: &Stream, has_session: bool) {
+    async fn fetch(&self, stream: &Stream) {
         let settings = self.settings;
         self.wait_until(settings.timeout, |mirror| mirror.link.has_subscribed)
             .await;
@@ -111,8 +109,8 @@ impl Comparison<'_> {
         if has_replayed {
             self.end_replay().await;
         }
-        if !filters.is_empty() && (has_session || !has_replayed) {
-            self.replay(stream, &filters, has_session).await;
+        if !filters.is_empty() && (self.has_session || !has_replayed) {
+            self.replay(stream, &filters).await;
         }
         if self.mirror.lock().link.replayed >= REMOTE_QUEUE && settings.qos != QoS::AtMostOnce {
             self.replay_past_queue(&filters).await;
@@ -141,10 +139,10 @@ impl Comparison<'_> {
         self.end_replay().await;
     }
 
-    async fn replay(&self, stream: &Stream, filters: &[String], has_session: bool) {
+    async fn replay(&self, stream: &Stream, filters: &[String]) {
         let settings = self.settings;
         // An older value in the session's queue must not come behind the present one.
-        if has_session {
+        if self.has_session {
             self.wait_for_silence(QUEUE_WAIT_MAX, |link| link.queued_at).await;
         }
         // A value must not return while its deletion waits in the backlog.
@@ -251,7 +249,12 @@ impl Comparison<'_> {
         let is_comparable = entry.body.is_none() && topics.are_distinct();
         let is_outdated = |(topic, stored): &(TopicName, Publication)| {
             let mirror = self.mirror.lock();
-            match mirror.has(topic.as_str(), &stored.payload) {
+            let remote = mirror.has(topic.as_str(), &stored.payload);
+            // The original may have replaced or deleted a restored value there since its backup.
+            if stored.publisher == RESTORING_PUBLISHER && (remote.is_some() || self.has_session) {
+                return false;
+            }
+            match remote {
                 _ if mirror.is_settled(topic.as_str()) => false,
                 Some(is_equal) => !is_equal && (is_comparable || !was_copied),
                 None => !was_copied || mirror.link.is_readable && !topic.as_str().is_empty(),

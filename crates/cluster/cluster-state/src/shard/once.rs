@@ -2,7 +2,8 @@
 //!
 //! A client may connect before its session is restored, or between two of its messages. Its session
 //! is then *merged*: it gets the saved subscriptions that it lacks, and the remaining messages at
-//! the end of its queue.
+//! the end of its queue. Its connection stays: a reconnect would repeat the messages in flight, and
+//! with Clean Start delete the others.
 
 use cluster_proto::{
     RestoreMessage, RestoreSession, SavedLine, ShardResponse, shard_command::Command,
@@ -89,15 +90,10 @@ impl ShardState {
         let lacks = |filter: &str| session.subscriptions.get(filter).is_none();
         missing.retain(|(_, filter, _)| lacks(filter));
         saved.streams.retain(|position| lacks(&position.subscription));
-        let needs_reconnect = session.connected && !missing.is_empty();
         session.restored_backup = saved.backup;
         self.sessions.session_changed(id);
         self.add_saved_subscriptions(context, id, &missing, saved.streams, effects);
-        let mut response = self.subscribed(context, id, &missing, vec![false]);
-        if let Some(Response::Subscribed(subscribed)) = &mut response.response {
-            subscribed.needs_reconnect = needs_reconnect;
-        }
-        response
+        self.subscribed(context, id, &missing, vec![false])
     }
 
     /// Whether a session that is in use takes this saved message.

@@ -103,7 +103,6 @@ impl ShardState {
             existed,
             unannounced: unannounced.map(ToString::to_string).collect(),
             index: context.index,
-            needs_reconnect: false,
         }))
     }
 

@@ -11,7 +11,7 @@ use cluster::proto::{
 };
 use tracing::info;
 
-use super::saved::parse_backup_id;
+use super::saved::{Lines, parse_backup_id};
 use super::streams::failure;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Reply};
@@ -97,8 +97,21 @@ pub(crate) async fn add_offsets(this: ThisNode, Json(saved): Json<Items<SavedOff
     change_offsets(this, saved, positions, "offsets added").await
 }
 
-pub(crate) async fn restore_offsets(this: ThisNode, Json(saved): Json<Items<SavedOffset>>) -> Done {
-    change_offsets(this, saved, Field::RestoredOffsets, "offsets restored").await
+pub(crate) async fn restore_offsets(
+    this: ThisNode,
+    Lines(lines): Lines,
+    Json(saved): Json<Items<SavedOffset>>,
+) -> Done {
+    let operator = this.ready()?;
+    let ops = operator.cluster().ops();
+    if lines.first().is_some_and(|line| ops.has_restored(line)) {
+        return Ok(NoContent);
+    }
+    change_offsets(this, saved, Field::RestoredOffsets, "offsets restored").await?;
+    match lines.first() {
+        Some(line) => confirmed(ops.note_restored(*line).await),
+        None => Ok(NoContent),
+    }
 }
 
 async fn change_offsets(

@@ -27,10 +27,13 @@ impl FromRequestParts<NodeCell> for Lines {
         let Ok(scope) = Scope::from_request_parts(parts, cell).await;
         scope.forbid(true, "restore a backup")?;
         let this = ThisNode::from_request_parts(parts, cell).await?;
-        if this.ready()?.cluster().protocol() < HARMLESS_RESTORES {
+        let cluster = this.ready()?.cluster().clone();
+        if cluster.protocol() < HARMLESS_RESTORES {
             lines.numbers.clear();
         }
-        let backup = parse_backup_id(&lines.backup)?;
+        // After each deletion of a tenant, its backup counts as another one.
+        let deleted_ms = cluster.read_access(|state| state.deleted_ms(lines.tenant.as_deref()?));
+        let backup = parse_backup_id(&lines.backup)? ^ deleted_ms.unwrap_or(0);
         let line = |number: &u64| SavedLine {
             backup,
             number: *number,

@@ -98,6 +98,7 @@ fn entry_of(section: Section, item: &Value) -> Option<(String, u64)> {
         Section::Rules => (item["rules"].as_array().map(|_| "the list")?, &["rules"]),
         Section::Bans => (item["value"].as_str()?, &[]),
         Section::Users => (item["name"].as_str()?, &["password_hash", "groups"]),
+        Section::Retained if retained::is_bridge_state(item) => return None,
         Section::Retained => (item["topic"].as_str()?, &["payload", "encoding"]),
         _ => (item["client_id"].as_str()?, &[]),
     };

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use terminal::plain;
 
 use super::Outcome;
+use super::record::LineRecord;
 use crate::Ctl;
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
@@ -27,9 +28,15 @@ pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Resu
 }
 
 /// Gives consumers the positions that they lack. If it `rewinds`, they go back to the saved ones.
-pub(super) fn restore(ctl: &Ctl<'_>, rewinds: bool, lines: &mut BackupLines) -> anyhow::Result<Outcome> {
+pub(super) fn restore(
+    ctl: &Ctl<'_>,
+    rewinds: bool,
+    record: &LineRecord,
+    lines: &mut BackupLines,
+) -> anyhow::Result<Outcome> {
     let mut offsets: Vec<SavedOffset> = Vec::new();
     let mut lacks_some = false;
+    let first = lines.count + 1;
     while let Some(line) = lines.next_line()? {
         if let Some(note) = line.parse::<Value>()?["note"].as_str() {
             eprintln!("flotilla: the backup says: {}", plain(note));
@@ -39,11 +46,11 @@ pub(super) fn restore(ctl: &Ctl<'_>, rewinds: bool, lines: &mut BackupLines) -> 
         }
     }
     let mut restored = 0;
-    for own in offsets.chunk_by(|one, other| one.integration == other.integration) {
+    for (number, own) in (first..).zip(offsets.chunk_by(|one, other| one.integration == other.integration)) {
         let name = plain(&own[0].integration);
         let items = Items { items: own.to_vec() };
         let call = if rewinds {
-            routes::restore_offsets(&items)
+            record.mark(routes::restore_offsets(&items), vec![number])
         } else {
             routes::add_offsets(&items)
         };

@@ -38,7 +38,7 @@ pub(crate) struct RestoreFlags {
     /// stay.
     #[arg(long)]
     pub(crate) exact: bool,
-    /// Replace the cluster's retained messages, passwords and rules by the saved ones. A full backup of
+    /// Replace the cluster's retained messages, passwords and rules by the saved ones. A backup of
     /// this same cluster needs it, since it also brings back users and sessions that were removed.
     #[arg(long)]
     pub(crate) overwrite: bool,
@@ -211,7 +211,9 @@ impl<'a> Restore<'a> {
     ) -> anyhow::Result<Self> {
         let status = ctl.ask(routes::cluster())?;
         let is_own = archive.is_of(&status);
-        if is_own && archive.is_whole() && flags.only.is_empty() && !flags.overwrite {
+        let mut added = sections.to_vec();
+        added.retain(|section| !status.awaits_restore && !flags.overwrites(section.part()));
+        if is_own && !added.is_empty() && !is_of_suspended_tenant(ctl, archive)? {
             Changes::show(ctl, archive, sections, true)?;
             bail!(
                 "the backup is of this same cluster. It would replace what is different, and bring back what \
@@ -227,8 +229,6 @@ impl<'a> Restore<'a> {
             is_closed,
             flags.wants(Part::Sessions),
         )?;
-        let mut added = sections.to_vec();
-        added.retain(|section| !is_closed && !flags.overwrites(section.part()));
         Ok(Self {
             changes: Changes::show(ctl, archive, &added, false)?,
             ctl,
@@ -245,6 +245,7 @@ impl<'a> Restore<'a> {
     fn record_of(&self, part: Part) -> LineRecord {
         let is_once = match part {
             Part::Timers => true,
+            Part::Offsets => self.flags.rewind_kafka && self.flags.only.is_empty(),
             Part::Sessions => !self.is_own || self.flags.only.is_empty(),
             _ => !self.flags.overwrites(part),
         };
@@ -255,6 +256,7 @@ impl<'a> Restore<'a> {
                     .unwrap_or_default()
                     .to_owned(),
                 is_foreign: !self.is_own,
+                tenant: self.archive.head["tenant"].as_str().map(str::to_owned),
                 ..SavedLines::default()
             }
         }))
@@ -274,7 +276,7 @@ impl<'a> Restore<'a> {
         let mut record = self.record_of(section.part());
         record.advance(lines.count, false);
         match section {
-            Section::Offsets => offsets::restore(ctl, flags.rewinds(), lines),
+            Section::Offsets => offsets::restore(ctl, flags.rewinds(), &record, lines),
             Section::Timers => {
                 let pace = Pace::new(flags.rate, status.awaits_restore);
                 timers::restore(ctl, flags.all_timers, self.is_own, pace, record, lines, progress)
@@ -300,6 +302,14 @@ impl<'a> Restore<'a> {
                 sessions::restore(ctl, flags.rate, status, record, lines, earlier, progress)
             }
         }
+    }
+}
+
+/// A deletion leaves its tenant suspended, and its backup is the way to undo that.
+fn is_of_suspended_tenant(ctl: &Ctl<'_>, archive: &Archive) -> anyhow::Result<bool> {
+    match archive.head["tenant"].as_str() {
+        Some(name) => Ok(ctl.ask(routes::tenant(name))?.suspension.is_some()),
+        None => Ok(false),
     }
 }
 

@@ -49,8 +49,14 @@ impl Selection {
     fn has(&self, message: &Value) -> bool {
         let topic = || TopicName::parse(message["topic"].as_str().unwrap_or_default().into());
         let matches = |filter: &TopicFilter| topic().is_ok_and(|topic| filter.matches(&topic));
-        self.filter.as_ref().is_none_or(matches)
+        self.filter.as_ref().is_none_or(matches) && !is_bridge_state(message)
     }
+}
+
+/// Whether a message says if a bridge was connected at the backup. That says nothing of the present.
+pub(super) fn is_bridge_state(message: &Value) -> bool {
+    let topic = message["topic"].as_str().unwrap_or_default();
+    topic.starts_with("$SYS/broker/connection/")
 }
 
 pub(crate) fn back_up(

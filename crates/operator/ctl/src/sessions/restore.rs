@@ -274,7 +274,7 @@ impl<'a> Restoring<'a> {
             );
         }
         if self.known != Count::default() && self.record.0.is_some() {
-            eprintln!("flotilla: to bring back a session that has ended since its restore, add --again");
+            eprintln!("flotilla: what was restored earlier and deleted since comes back only with --again");
         }
         if self.full > 0 {
             eprintln!(
@@ -285,6 +285,12 @@ impl<'a> Restoring<'a> {
         let mut missing = self.full + self.failed + self.streams.results.failed.streams;
         if self.is_closed && self.newer.sessions > 0 {
             eprintln!("flotilla: this cluster has sessions of another backup: start again with empty nodes");
+        }
+        if self.newer.sessions > 0 && !is_own && self.record.0.is_some() {
+            eprintln!(
+                "flotilla: a session takes no saved queue if it is not persistent, has another user, or has \
+                 got that of another backup"
+            );
         }
         if self.is_closed || !is_own {
             missing += self.newer.sessions + self.newer.messages;

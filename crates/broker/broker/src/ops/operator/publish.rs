@@ -32,6 +32,8 @@ use crate::routing::sender_properties::{ADDED_MAX, Sender, replace};
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Publisher name of these messages. No client has it, since an empty client id is replaced.
 const PUBLISHER: &str = "";
+/// The publisher of the retained messages that a restore has added. Another broker may have later ones.
+pub const RESTORING_PUBLISHER: &str = "$restore";
 
 /// A message to publish.
 #[derive(Clone, Debug, Default)]
@@ -496,7 +498,8 @@ impl Operator {
     ) {
         let cluster = &self.node.cluster;
         let store = |message: &LiveMessage, line: Option<SavedLine>| {
-            let stored = to_owned(message, PUBLISHER, &self.owner_of(message));
+            let publisher = line.map_or(PUBLISHER, |_| RESTORING_PUBLISHER);
+            let stored = to_owned(message, publisher, &self.owner_of(message));
             let retain = Command::Retain(proto::Retain {
                 publication: Some(cluster.shards().dated(stored)),
                 only_if_missing,

@@ -148,17 +148,13 @@ impl Operator {
                 .shards()
                 .request_with_bodies(entry.shard, entry.commands.clone(), entry.bodies.clone());
         let responses = request.await?;
-        let sessions = restored_sessions(entry, &responses);
+        let members = share_members(entry, &responses);
         let mut unannounced = None;
         let outcomes: Vec<_> = responses
             .into_iter()
             .map(|response| outcome_of(response, entry.shard, &mut unannounced))
             .collect();
-        for (session, _) in sessions.iter().filter(|(_, needs_reconnect)| *needs_reconnect) {
-            self.disconnect(&session.client, false).await?;
-        }
         if let Some(routes) = unannounced {
-            let members = share_members(entry.shard, sessions.iter().map(|(session, _)| *session));
             cluster
                 .routes()
                 .announce_members(&members, routes.version)
@@ -295,34 +291,22 @@ impl Operator {
     }
 }
 
-/// The saved sessions whose subscriptions the shard has, each with whether its client must reconnect.
-fn restored_sessions<'a>(entry: &'a Entry, responses: &[ShardResponse]) -> Vec<(&'a RestoreSession, bool)> {
-    let pairs = entry.commands.iter().zip(responses);
-    let sessions = pairs.filter_map(
-        |(command, response)| match (&command.command, &response.response) {
-            (Some(Command::RestoreSession(session)), Some(Response::Subscribed(answer))) => {
-                Some((session, answer.needs_reconnect))
-            }
-            _ => None,
-        },
-    );
-    sessions.collect()
-}
-
-/// The shared subscriptions of restored sessions.
-fn share_members<'a>(
-    shard: ShardId,
-    sessions: impl Iterator<Item = &'a RestoreSession>,
-) -> Vec<(String, ShareMember)> {
+/// The shared subscriptions of the sessions that an entry has restored, now or before.
+fn share_members(entry: &Entry, responses: &[ShardResponse]) -> Vec<(String, ShareMember)> {
     let mut members = Vec::new();
-    for session in sessions {
+    for (command, response) in entry.commands.iter().zip(responses) {
+        let (Some(Command::RestoreSession(session)), Some(Response::Subscribed(_))) =
+            (&command.command, &response.response)
+        else {
+            continue;
+        };
         for subscription in &session.subscriptions {
             let parsed = SubscriptionFilter::parse(subscription.filter.as_str().into());
             if matches!(parsed, Ok(SubscriptionFilter::Shared { .. })) {
                 let member = ShareMember {
                     client: session.client.clone(),
                     qos: subscription.qos,
-                    shard: Some(u32::from(shard)),
+                    shard: Some(u32::from(entry.shard)),
                     no_local: subscription.no_local,
                     ..ShareMember::default()
                 };
