@@ -24,7 +24,10 @@ pub(crate) fn ensure_none(log: &str, secrets: &[String]) -> Result<()> {
 
 /// The log line that contains a secret.
 pub(crate) fn leak<'a>(log: &'a str, secret: &str) -> Option<&'a str> {
-    let found = forms(secret).iter().find_map(|form| log.find(form))?;
+    // `str::find` is not optimized here, and would take minutes for a log at the level `trace`.
+    let found = forms(secret)
+        .iter()
+        .find_map(|form| memchr::memmem::find(log.as_bytes(), form.as_bytes()))?;
     let (before, after) = log.split_at(found);
     let begin = before.rfind('\n').map_or(0, |end| end + 1);
     let end = found + after.find('\n').unwrap_or(after.len());
