@@ -100,7 +100,7 @@ async fn a_waiting_cluster_takes_one_backup_and_keeps_its_paused_integrations_pa
     ctl(&old, "publish lamp on --retain")?;
     ensure!(refusal(&new, "restore", &ctl(&old, "backup")?).contains("sessions of another backup"));
     ensure!(status(&new)?["awaits_restore"] == true && column(&new, "retained", "topic")? == json!([]));
-    ctl(&new, "cluster open")?;
+    ctl(&new, "cluster open --replace")?;
     wait_for(
         async || ctl(&new, "integrations").is_ok_and(|list| list.contains("paused")),
         LIMIT,
@@ -273,8 +273,10 @@ async fn only_a_complete_backup_has_an_age_and_becomes_overdue() -> Result<()> {
 async fn a_copy_opens_with_paused_integrations_and_an_alarm_until_an_operator_decides() -> Result<()> {
     let hook = "[integrations.out]\nkind = 'http'\nfrom = ['a']\nurl = 'http://127.0.0.1:9/'\n";
     let backup = ctl(&node(hook)?, "backup")?;
-    let is_paused =
-        |node: &Broker| Ok::<_, anyhow::Error>(column(node, "integrations", "state")? == json!(["paused"]));
+    let is_paused = |node: &Broker| {
+        node.admin_get("/api/v1/integrations")
+            .map(|text| text.contains(r#""state":"paused""#))
+    };
     let has_alarm = |node: &Broker| {
         node.admin_get("/api/v1/overview")
             .map(|text| text.contains("copy_paused"))

@@ -44,7 +44,7 @@ fn a_node_is_saved_restored_and_recovered() -> Result<()> {
 
         restore_into_an_empty_node(sandbox)?;
         expect_queued(sandbox, address)?;
-        for section in ["What a restore changes", "Restore one part"] {
+        for section in ["Restore into a running cluster", "Restore one part"] {
             let [commands] = blocks(section, "sh")?;
             follow(sandbox, &commands)?;
         }

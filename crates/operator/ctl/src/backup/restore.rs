@@ -210,17 +210,6 @@ impl<'a> Restore<'a> {
         exact: Option<Removals>,
     ) -> anyhow::Result<Self> {
         let status = ctl.ask(routes::cluster())?;
-        let is_own = archive.is_of(&status);
-        let mut added = sections.to_vec();
-        added.retain(|section| !status.awaits_restore && !flags.overwrites(section.part()));
-        if is_own && !added.is_empty() && !is_of_suspended_tenant(ctl, archive)? {
-            Changes::show(ctl, archive, sections, true)?;
-            bail!(
-                "the backup is of this same cluster. It would replace what is different, and bring back what \
-                 is missing, deleted streams too. To do that, add --overwrite (backup.restoreOverwrites in the \
-                 Helm chart). To get back one part, use --only"
-            );
-        }
         let is_closed = status.awaits_restore;
         opening::prepare(
             ctl,
@@ -229,6 +218,17 @@ impl<'a> Restore<'a> {
             is_closed,
             flags.wants(Part::Sessions),
         )?;
+        let is_own = archive.is_of(&status);
+        let mut added = sections.to_vec();
+        added.retain(|section| !is_closed && !flags.overwrites(section.part()));
+        if is_own && !added.is_empty() && !is_of_suspended_tenant(ctl, archive)? {
+            Changes::show(ctl, archive, sections, true)?;
+            bail!(
+                "the backup is of this same cluster. It would replace what is different, and bring back what \
+                 is missing, deleted streams too. To do that, add --overwrite (backup.restoreOverwrites in the \
+                 Helm chart). To get back one part, use --only"
+            );
+        }
         Ok(Self {
             changes: Changes::show(ctl, archive, &added, false)?,
             ctl,
