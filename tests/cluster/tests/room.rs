@@ -260,7 +260,7 @@ async fn fill_restart_and_delete(kind: Kind) -> Result<()> {
     small.ctl(&format!("shares declare {GROUP}"))?;
     let accepted = small.fill(kind).await?;
     let (shown_as, size) = kind.shown_as();
-    // On disk, a filter takes its length once in its shard, and three times more as a route.
+    // A filter takes four times its length on disk: once in its shard, and three times as a route.
     let copies = if matches!(kind, Kind::Subscriptions) { 4 } else { 1 };
     ensure!(
         accepted * size * copies >= STORED_MIN,

@@ -106,7 +106,8 @@ impl Offsets {
         }
         let positions = cursors.iter().map(|(key, cursor)| (key.clone(), cursor.finished));
         self.positions.lock().extend(positions);
-        // Such a partition begins with its oldest record, wherever that is.
+        // A partition at offset 0 gets its cursor from the first record that arrives, since retention
+        // may have deleted the earlier ones.
         cursors.retain(|_, cursor| cursor.finished.offset > 0);
         Ok(cursors)
     }
