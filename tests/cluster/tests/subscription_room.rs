@@ -1,6 +1,7 @@
 //! Subscriptions of clean sessions stop no node. They are refused in time, and a worker still gets
 //! in. Afterwards the nodes start again, and the room comes back.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,6 +13,8 @@ use tokio::task::block_in_place;
 use crate::small_disk::SmallDisk;
 
 const DISKS_MIB: [u64; 3] = [80, 64, 96];
+/// Twice the distance between the marks "full" and "exhausted".
+const EXHAUSTING_BYTES: usize = 4 << 20;
 const BUDGET_MIB: u64 = 256;
 const FILTER_BYTES: usize = 1000;
 const FILTERS_PER_CLIENT: usize = 70;
@@ -67,16 +70,32 @@ async fn expect_serving(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Fills the cluster while a job waits, and lets a new worker fetch it.
-async fn fill_and_fetch(cluster: &mut Cluster, make: MakeFilter) -> Result<Vec<Client>> {
+/// Fills the cluster while a job waits.
+async fn fill_behind_a_job(cluster: &Cluster, make: MakeFilter) -> Result<Vec<Client>> {
     block_in_place(|| harness::ctl(cluster.admin_addr(0), &format!("shares declare {GROUP}"), ""))?;
     publish(&mut client(cluster, 0, "office").await?, "orders", "job", 1).await?;
-    let clients = fill(cluster, make).await?;
+    fill(cluster, make).await
+}
+
+/// A new worker gets in, and fetches the job.
+async fn fetch_the_job(cluster: &mut Cluster) -> Result<()> {
     let mut worker = client(cluster, 1, "worker").await?;
     subscribe(&mut worker, GROUP, 1).await?;
     expect_text(&mut worker, "job").await?;
-    expect_serving(cluster).await?;
-    Ok(clients)
+    expect_serving(cluster).await
+}
+
+/// Takes the smallest disk from full to exhausted, and returns the file that does so.
+async fn exhaust(cluster: &Cluster) -> Result<PathBuf> {
+    let file = cluster.data_dir(1).join("other");
+    std::fs::write(&file, vec![1; EXHAUSTING_BYTES])?;
+    let is_reported = async || {
+        let series = "flotilla_room_used_bytes{resource=\"disk\",kind=\"other_files\"}";
+        let bytes = cluster.metric(1, series);
+        bytes.is_ok_and(|bytes| bytes >= EXHAUSTING_BYTES as f64)
+    };
+    wait_for(is_reported, WITHIN).await?;
+    Ok(file)
 }
 
 /// Waits until the nodes have removed the routes, and accept long filters again.
@@ -102,7 +121,10 @@ async fn fill_small_disks(make: MakeFilter, is_killed: bool) -> Result<()> {
         disks.push(SmallDisk::mount(&cluster.data_dir(node), size_mib)?);
     }
     block_in_place(|| cluster.launch_all(WITHIN))?;
-    let clients = fill_and_fetch(&mut cluster, make).await?;
+    let clients = fill_behind_a_job(&cluster, make).await?;
+    let file = exhaust(&cluster).await?;
+    fetch_the_job(&mut cluster).await?;
+    std::fs::remove_file(file)?;
     let shown = cluster.metric(1, "flotilla_room_used_bytes{resource=\"disk\",kind=\"sessions\"}")?;
     ensure!(
         shown > (ACCEPTED_MIN * FILTER_BYTES) as f64,
@@ -121,7 +143,9 @@ async fn fill_small_disks(make: MakeFilter, is_killed: bool) -> Result<()> {
 
 async fn fill_memory(make: MakeFilter) -> Result<()> {
     let mut cluster = three_of(3, &format!("[overload]\nmemory_max = '{BUDGET_MIB}MiB'"))?;
-    drop(fill_and_fetch(&mut cluster, make).await?);
+    let clients = fill_behind_a_job(&cluster, make).await?;
+    fetch_the_job(&mut cluster).await?;
+    drop(clients);
     let is_removed = async || {
         let series = "flotilla_room_used_bytes{resource=\"memory\",kind=\"sessions\"}";
         cluster.metric(0, series).is_ok_and(|bytes| bytes < 1e6)

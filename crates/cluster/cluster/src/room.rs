@@ -57,6 +57,8 @@ struct Known {
     /// The hashes of the tenants whose long queues on this node may not grow.
     full_tenants: Vec<u32>,
     missing: Size,
+    /// While the disk is exhausted, the least space that routes have taken on it since then.
+    route_bytes_before: Option<u64>,
     memory_use: Option<MemoryUse>,
     /// The outlook for this node's disk, and for its memory.
     outlooks: (Option<RoomOutlook>, Option<RoomOutlook>),
@@ -96,6 +98,12 @@ impl Room {
         let allowance = self.verdict().allowance;
         self.pace
             .overdrawn(Size::new(allowance.disk_bytes / 8, allowance.memory_bytes / 8))
+    }
+
+    /// The disk space by which routes have grown while the disk is exhausted.
+    pub fn route_bytes_since_exhausted(&self) -> u64 {
+        let now = self.meta.route_footprint().total().disk_bytes;
+        now.saturating_sub(self.known.lock().route_bytes_before.unwrap_or(now))
     }
 
     /// Whether data of this size fits on the disks at once.

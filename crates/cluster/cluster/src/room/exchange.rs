@@ -64,9 +64,12 @@ impl Room {
     fn judge(&self) {
         fault!(self.local.config.faults, ignores_room => return);
         let layout = self.meta.read(|state| self.layout(state));
+        let route_bytes = self.meta.route_footprint().total().disk_bytes;
         // The lock also keeps an older verdict from replacing a newer one.
-        let known = self.known.lock();
+        let mut known = self.known.lock();
         let mut verdict = Verdict::of(&known.reports, &layout);
+        let least = route_bytes.min(known.route_bytes_before.unwrap_or(u64::MAX));
+        known.route_bytes_before = verdict.is_exhausted.then_some(least);
         verdict.has_refusing_streams = !known.refusing_streams.is_empty();
         self.pace.renew(&verdict);
         if **self.verdict() != verdict {

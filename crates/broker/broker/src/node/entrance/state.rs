@@ -22,7 +22,7 @@ const SMALL_SUBSCRIPTIONS_MAX: usize = 100;
 const SMALL_FILTER_BYTES: usize = 256;
 /// A session whose client id and user name have up to this length passes also during a burst.
 const SMALL_NAMES_BYTES: usize = 1024;
-/// Routes may take this much of a resource even when it is exhausted, whatever else has filled it.
+/// Routes may grow by this much on an exhausted disk, and take this much of an exhausted memory.
 const ROUTE_BYTES_KEPT: u64 = 1 << 20;
 
 impl Node {
@@ -122,13 +122,15 @@ impl Node {
         Ok(())
     }
 
-    /// The resource that is exhausted, and of which routes have more than they always keep.
+    /// The resource that is exhausted, and of which routes have used up what is kept for them. On the
+    /// disk, earlier routes do not count: a worker could get in at no node if a fleet had taken it.
     fn lacks_for_small_route(&self) -> Option<Limited> {
-        let routes = || self.cluster.routes().size();
-        if self.cluster.room().verdict().is_exhausted && routes().disk_bytes > ROUTE_BYTES_KEPT {
+        let room = self.cluster.room();
+        if room.verdict().is_exhausted && room.route_bytes_since_exhausted() > ROUTE_BYTES_KEPT {
             return Some(Limited::Disk);
         }
-        (self.overload.sheds() && routes().memory_bytes > ROUTE_BYTES_KEPT).then_some(Limited::Overload)
+        let is_short = self.overload.sheds() && self.cluster.routes().size().memory_bytes > ROUTE_BYTES_KEPT;
+        is_short.then_some(Limited::Overload)
     }
 
     /// Charges a subscription that replaces another. It adds no state, but may be logged.
