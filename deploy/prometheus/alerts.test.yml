@@ -1147,6 +1147,46 @@ tests:
       - expr: count by (alertname, instance, stream) (ALERTS{alertstate="firing"})
         eval_time: 120m
 
+  - name: a failed declaration counts once, until it succeeds
+    interval: 1m
+    input_series:
+      - series: flotilla_integration_undeclared{job="flotilla",instance="a",integration="hook"}
+        values: 0x4 1x10 0x10
+      - series: flotilla_integration_undeclared{job="flotilla",instance="b",integration="hook"}
+        values: 0x4 1x10 0x10
+      - series: flotilla_config_streams_undeclared{job="flotilla",instance="a"}
+        values: 0x9 2x5 0x10
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FlotillaDeclarationFailed",alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: "{}", value: 1}
+      - expr: count(ALERTS{alertname="FlotillaDeclarationFailed",alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - {labels: "{}", value: 2}
+    alert_rule_test:
+      - alertname: FlotillaDeclarationFailed
+        eval_time: 18m
+
+  - name: throttling is reported if it lasts
+    interval: 1m
+    input_series:
+      - series: flotilla_rate_limited_total{job="flotilla",instance="a",kind="messages"}
+        values: 0+5x20 100x20
+      - series: flotilla_rate_limited_total{job="flotilla",instance="a",kind="connects"}
+        values: 0+5x40
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FlotillaClientsThrottled",alertstate="firing"})
+        eval_time: 19m
+        exp_samples:
+          - {labels: "{}", value: 1}
+    alert_rule_test:
+      - alertname: FlotillaClientsThrottled
+        eval_time: 10m
+      - alertname: FlotillaClientsThrottled
+        eval_time: 30m
+
   - name: groups without a backlog count once, although every node reports them
     interval: 1m
     input_series:

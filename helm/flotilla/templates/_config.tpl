@@ -1,5 +1,5 @@
-{{/* Formats a value as TOML. Helm passes all YAML numbers as floating point, so they are converted
-     to integers. */}}
+{{/* Formats a value as TOML. Helm passes all YAML numbers as floating point, so whole ones are
+     converted to integers. */}}
 {{- define "flotilla.toml.value" -}}
 {{- if kindIs "string" . -}}
 {{ toJson . }}
@@ -9,6 +9,8 @@
 [{{ range $index, $item := . }}{{ if $index }}, {{ end }}{{ include "flotilla.toml.value" $item }}{{ end }}]
 {{- else if kindIs "map" . -}}
 { {{- range $index, $key := keys . | sortAlpha }}{{ if $index }},{{ end }} {{ if regexMatch "^[A-Za-z0-9_-]+$" $key }}{{ $key }}{{ else }}{{ toJson $key }}{{ end }} = {{ include "flotilla.toml.value" (index $ $key) }}{{ end }} }
+{{- else if ne (float64 .) (floor .) -}}
+{{ float64 . }}
 {{- else -}}
 {{ int64 . }}
 {{- end -}}

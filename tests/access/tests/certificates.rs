@@ -446,3 +446,93 @@ async fn a_certificate_takes_only_the_id_that_it_names_from_another_user() -> Re
     }
     Ok(())
 }
+
+/// A client certificate that has expired long ago, and its key.
+fn expired(authority: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Result<(String, String)> {
+    let mut params = CertificateParams::new(Vec::new())?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.not_after = date_time_ymd(2020, 1, 1);
+    let key = KeyPair::generate()?;
+    Ok((params.signed_by(&key, authority)?.pem(), key.serialize_pem()))
+}
+
+fn fingerprint((certificate, _): &(String, String)) -> Result<String> {
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes())?;
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &der);
+    Ok(String::from_iter(
+        digest.as_ref().iter().map(|byte| format!("{byte:02x}")),
+    ))
+}
+
+#[tokio::test]
+async fn a_listener_can_accept_expired_certificates_with_a_mark() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let authority = authority()?;
+    std::fs::write(files.path().join("ca.pem"), authority.pem())?;
+    let rules = "allow all renewal/${cn} expired\ndeny all # expired\nallow all devices/${cn}\n";
+    std::fs::write(files.path().join("rules"), rules)?;
+    let server = Certificate::create(files.path())?;
+    let config = listener(&server) + "allow_expired_certificates = true\n[access]\nrules = 'FILES/rules'\n";
+    let world = start(files, &config, BrokerOptions::default())?;
+
+    for (own, is_expired) in [
+        (expired(&authority, "pump")?, true),
+        (client(&authority, "pump")?, false),
+    ] {
+        // The second connection resumes the TLS session.
+        let tls = tls_config(&server.chain_path, Some(&own))?;
+        for _ in 0..2 {
+            let mut pump = over(&world, Arc::clone(&tls)).await?;
+            pump.handshake(ConnectOptions::v5("pump")).await?;
+            ensure!(may_send(&mut pump, "renewal/pump").await? == is_expired);
+            ensure!(may_send(&mut pump, "devices/pump").await? != is_expired);
+        }
+    }
+
+    let stranger = expired(&self::authority()?, "stranger")?;
+    let connected = async {
+        let mut client = over_tls(&world, &server.chain_path, Some(&stranger)).await?;
+        client.handshake(ConnectOptions::v5("other")).await
+    };
+    ensure!(
+        connected.await.is_err(),
+        "the certificate of another CA was accepted"
+    );
+    world.refused_for(r#""client_id":"stranger""#).await?;
+    world.refused_for(&fingerprint(&stranger)?).await
+}
+
+#[tokio::test]
+async fn a_listener_binds_client_ids_and_a_ban_hits_one_certificate() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let authority = authority()?;
+    std::fs::write(files.path().join("ca.pem"), authority.pem())?;
+    let server = Certificate::create(files.path())?;
+    let config =
+        listener(&server) + "certificate_client_id = 'dns'\n[auth]\ncertificate_client_id = 'common-name'\n";
+    let world = start(files, &config, BrokerOptions::default())?;
+    let connect = async |own: &(String, String), id: &str| {
+        let mut client = over_tls(&world, &server.chain_path, Some(own)).await?;
+        client.send_connect(ConnectOptions::v5(id)).await?;
+        let code = client.expect_connack().await?.reason_code;
+        anyhow::Ok((client, code))
+    };
+    let (old, new) = (client(&authority, "pump")?, client(&authority, "pump")?);
+    ensure!(connect(&old, "pump").await?.1 == ReasonCode::ClientIdentifierNotValid);
+    let (mut pump, code) = connect(&old, "pump.example").await?;
+    ensure!(code == ReasonCode::Success, "{code:?}");
+
+    let ban = |value: &str| {
+        harness::ctl(
+            world.broker.admin_addr(),
+            &format!("bans add --fingerprint {value}"),
+            "",
+        )
+    };
+    ensure!(ban("abcd").is_err());
+    ban(&fingerprint(&old)?.to_uppercase())?;
+    pump.expect_disconnect(ReasonCode::NotAuthorized).await?;
+    ensure!(connect(&old, "pump.example").await?.1 == ReasonCode::Banned);
+    ensure!(connect(&new, "pump.example").await?.1 == ReasonCode::Success);
+    Ok(())
+}

@@ -3,8 +3,10 @@
 mod auto_subscribe;
 mod backup;
 mod certificates;
+mod claims;
 mod common;
 mod denials;
+mod kinds;
 mod leaks;
 mod leaving;
 mod limits;

@@ -118,10 +118,22 @@ fn key_schema(section: &SectionReference, key: &Key) -> Value {
     schema
 }
 
+/// The keys of `[limits]` that a kind of clients can set.
+const LIMITS_OF_KINDS: [&str; 7] = [
+    "publish_messages_per_second_max",
+    "publish_bytes_per_second_max",
+    "deliver_messages_per_second_max",
+    "deliver_bytes_per_second_max",
+    "subscriptions_per_client_max",
+    "connections_per_user_max",
+    "session_expiry_max",
+];
+
 fn form_schema(section: &SectionReference, form: &Form) -> Value {
     match form {
         Form::Flag => json!({"type": "boolean"}),
         Form::Number => json!({"type": "integer"}),
+        Form::Rate => json!({"type": "number"}),
         Form::Text | Form::Path | Form::Address | Form::AddressBlock => json!({"type": "string"}),
         Form::Duration => json!({"$ref": "#/$defs/duration"}),
         Form::Size => json!({"$ref": "#/$defs/size"}),
@@ -134,6 +146,17 @@ fn form_schema(section: &SectionReference, form: &Form) -> Value {
         Form::Quotas => {
             let quotas = section.keys.iter().filter(|key| key.name.ends_with("_max"));
             json!({"type": "object", "additionalProperties": keys_schema(section, quotas)})
+        }
+        Form::Kinds => {
+            let limits = section
+                .keys
+                .iter()
+                .filter(|key| LIMITS_OF_KINDS.contains(&key.name));
+            let mut kind = keys_schema(section, limits);
+            for selector in ["groups", "listeners"] {
+                kind["properties"][selector] = form_schema(section, &Form::List(Box::new(Form::Text)));
+            }
+            json!({"type": "object", "additionalProperties": kind})
         }
         Form::Section => unreachable!("a nested section has a reference entry of its own"),
     }

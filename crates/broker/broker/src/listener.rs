@@ -373,11 +373,13 @@ impl AcceptedSocket<'_> {
         let metrics = &self.node.metrics;
         let began = Instant::now();
         let cluster = &self.node.cluster;
+        let mut refused = None;
         let handshake = tls.accept(
             stream,
             &self.shared.tls_turns,
             Arc::clone(cluster.ticket_keys()),
             cluster.clock().now_ms(),
+            &mut refused,
         );
         let handshake = panics::contained_future(Box::pin(handshake));
         let cause = match self.slot.with_progress_timeout(limit, handshake).await {
@@ -419,6 +421,8 @@ impl AcceptedSocket<'_> {
                 Cause::rejected(Rejected::Timeout, "the TLS handshake took too long")
             }
         };
+        // The connection ends here, so the unverified names serve only the record.
+        self.origin.certificate = refused;
         // Health checks close the connection without sending a byte.
         if self.slot.bytes() > 0 {
             self.record_refusal(cause);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use access::jwt::{ANY_AUDIENCE, Algorithm};
-use access::{Certificate, ClientIdRule, NameSource};
+use access::{ClientIdRule, NameSource};
 
 use super::auth_http::check_url;
 use super::section::{Problem, Section};
@@ -143,14 +143,6 @@ impl Auth {
     /// Whether clients can authenticate with anything other than certificates.
     pub fn knows_users(&self) -> bool {
         self.password_file.is_some() || self.has_tokens() || self.http.url.is_some()
-    }
-
-    /// The client id that a certificate prescribes. The outer `None` means that the client may
-    /// choose any; the inner one, that the certificate has no usable name, so no client id is
-    /// valid.
-    pub fn client_id_by<'a>(&self, certificate: Option<&'a Certificate>) -> Option<Option<&'a str>> {
-        let (source, certificate) = (self.certificate_client_id?, certificate?);
-        Some(certificate.name(source.into()))
     }
 
     /// Whether tokens are accepted.

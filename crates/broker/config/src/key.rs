@@ -56,6 +56,8 @@ pub enum Form {
     Flag,
     /// A whole number.
     Number,
+    /// A number that may be a fraction.
+    Rate,
     /// Any text.
     Text,
     /// The path of a file or directory.
@@ -76,6 +78,8 @@ pub enum Form {
     TextTable,
     /// The quotas of tenants by name.
     Quotas,
+    /// Kinds of clients by name.
+    Kinds,
     /// A nested section, which has a reference entry of its own.
     Section,
 }
@@ -125,7 +129,7 @@ impl fmt::Display for Form {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Flag => "true or false",
-            Self::Number => "number",
+            Self::Number | Self::Rate => "number",
             Self::Text => "text",
             Self::Path => "path",
             Self::Address => "address:port",
@@ -136,6 +140,7 @@ impl fmt::Display for Form {
             Self::List(item) => return write!(f, "list of {item}"),
             Self::TextTable => "table of text",
             Self::Quotas => "table of quotas",
+            Self::Kinds => "table of kinds",
             Self::Section => "section",
         })
     }

@@ -13,6 +13,7 @@ mod cluster;
 mod doubts;
 mod integrations;
 mod key;
+mod kinds;
 mod listener;
 mod mqtt;
 mod overload;
@@ -40,6 +41,7 @@ pub use choices::{
 pub use cluster::{Cluster, ClusterTls, DOWN_MARGIN, PEER_PORT};
 pub use integrations::Integration;
 pub use key::{Form, Key, Mark};
+pub use kinds::ClientKind;
 pub use listener::Listener;
 pub use overload::Overload;
 pub use publish_token::PublishToken;
@@ -47,7 +49,7 @@ pub use section::{Problem, Section, SectionReference};
 pub use streams::Stream;
 pub use tenants::{TenantQuotas, Tenants};
 pub use token::Token;
-pub use units::{ByteSize, TimeSpan, UnitError};
+pub use units::{ByteSize, Rate, TimeSpan, UnitError};
 
 /// The complete configuration of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -160,14 +162,15 @@ section! {
         connections_per_user_max: u32 = 0, 0 => 10_000_000;
         /// Messages a client may publish per second, with bursts of one second's worth. Above the
         /// limit, the node stops reading from the client until the rate is met again. Reconnecting
-        /// to this node does not reset it. 0: no limit.
-        publish_messages_per_second_max: u32 = 0, 0 => 10_000_000;
+        /// to this node does not reset it. It may be a fraction: 0.1 is one message in ten seconds.
+        /// 0: no limit.
+        publish_messages_per_second_max: Rate = Rate(0.0), Rate(0.0) => Rate(10_000_000.0);
         /// Bytes a client may publish per second, limited in the same way. 0B: no limit.
         publish_bytes_per_second_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(64);
         /// Messages delivered to a client per second, with bursts of one second's worth. Above the
         /// limit, QoS 1 and 2 messages wait in the client's queue, within the bounds of `[queues]`;
         /// QoS 0 messages are dropped and counted. Other clients are not delayed. 0: no limit.
-        deliver_messages_per_second_max: u32 = 0, 0 => 10_000_000;
+        deliver_messages_per_second_max: Rate = Rate(0.0), Rate(0.0) => Rate(10_000_000.0);
         /// Bytes delivered to a client per second, limited in the same way. 0B: no limit.
         deliver_bytes_per_second_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(64);
         /// Time from accept to a complete CONNECT, including a WebSocket handshake. The connection
@@ -231,6 +234,10 @@ section! {
         timers_per_user_max: u32 = 0, 0 => 100_000_000;
         /// Bytes of the messages of one user's timers. 0B: no limit.
         timer_bytes_per_user_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
+        /// Idempotency keys that one user or API token has used in the last 24 hours. Each takes
+        /// about 250 bytes of memory. Messages with further keys are refused with 0x97 (quota
+        /// exceeded), while repeats are still answered.
+        idempotency_keys_per_sender_max: u32 = 1_000_000, 1 => 1_000_000_000;
         /// Topic filters in one SUBSCRIBE. Further ones are refused with 0x97 (quota exceeded) in
         /// SUBACK. More than 262,144 filters in a SUBSCRIBE or UNSUBSCRIBE close the connection
         /// with 0x97.
@@ -281,6 +288,11 @@ section! {
         /// second's worth. Further ones wait in the kernel's accept queue, so that a reconnecting
         /// fleet does not slow down connected clients. 0: no limit.
         connects_per_second_max: u32 = 0, 0 => 1_000_000;
+        /// Other limits for some clients, in sections such as `[limits.kinds.devices]`. The lists
+        /// `groups` and `listeners` select the clients. A kind can set the four rates of a client,
+        /// `subscriptions_per_client_max`, `connections_per_user_max` and a lower
+        /// `session_expiry_max`. See `docs/operation/overload.md`.
+        kinds: BTreeMap<String, ClientKind> = BTreeMap::new();
     }
 }
 
@@ -649,6 +661,13 @@ impl Config {
         self.access.has_rules() || listener::all_have_rules(&self.listeners)
     }
 
+    /// The name in a certificate that is the client id on this listener.
+    pub fn certificate_client_id(&self, listener: &str) -> Option<CertificateName> {
+        let listener = self.listeners.iter().find(|known| known.name == listener);
+        let own = listener.and_then(|listener| listener.certificate_client_id);
+        own.or(self.auth.certificate_client_id)
+    }
+
     /// Copies the reloadable values from `new` and keeps the others.
     pub fn adopt(&mut self, new: &Self) {
         self.drain.adopt(&new.drain);
@@ -674,6 +693,7 @@ impl Config {
         self.auth.check("auth", &mut problems);
         self.access.check("access", &mut problems);
         self.limits.check_bounds("limits", &mut problems);
+        self.limits.check_kinds(&self.listeners, &mut problems);
         self.tenants.check("tenants", self.has_rules(), &mut problems);
         self.queues.check_bounds("queues", &mut problems);
         let shards = self.storage.shards.unwrap_or(SHARDS_MAX);

@@ -6,7 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::section::{Problem, Section};
-use super::{Auth, AuthMethod, ByteSize, Cidr, ClientCertificate, Protocol, ProxyProtocol, TimeSpan};
+use super::{
+    Auth, AuthMethod, ByteSize, CertificateName, Cidr, ClientCertificate, Protocol, ProxyProtocol, TimeSpan,
+};
 
 /// Maximum that Linux accepts.
 const TCP_KEEPALIVE_MAX: TimeSpan = TimeSpan::from_secs(32_767);
@@ -46,6 +48,13 @@ section! {
         /// that is allowed. With `proxy`, a certificate is required, but belongs to a load balancer
         /// and never identifies a client. An invalid certificate is always refused.
         client_certificate: ClientCertificate = ClientCertificate::Required;
+        /// Whether expired client certificates are accepted, so that their devices can renew them.
+        /// Such clients have their usual rights, unless access rules with the condition `expired`
+        /// restrict them.
+        allow_expired_certificates: bool = false;
+        /// Name in a client certificate that is the client id on this listener, in place of
+        /// `auth.certificate_client_id`.
+        certificate_client_id: Option<CertificateName> = None;
         /// Certificate revocation lists in PEM, for `client_ca`: at least one for each CA between a
         /// client certificate and a certificate in `client_ca`, in any order. The TLS handshake
         /// fails if any list revokes a certificate, or if its CA has no list that is still valid.
@@ -281,6 +290,7 @@ impl Listener {
             ),
             ("client_certificate", is_chosen),
             ("client_ca_strict", self.client_ca_strict),
+            ("allow_expired_certificates", self.allow_expired_certificates),
         ] {
             if is_set && self.client_ca.is_none() {
                 let message = "has no effect, since clients are not asked for a certificate: add `client_ca \

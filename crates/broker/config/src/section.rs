@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::key::{Form, Key, Mark};
-use super::{AuthHttp, ByteSize, Cidr, ClusterTls, TenantQuotas, TimeSpan, Token};
+use super::{AuthHttp, ByteSize, Cidr, ClientKind, ClusterTls, Rate, TenantQuotas, TimeSpan, Token};
 
 /// A mistake in a configuration, with the key that has it.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
@@ -84,6 +84,7 @@ macro_rules! value {
 
 value!(bool => Form::Flag, |flag| Some(flag.to_string()));
 value!(u8, u16, u32 => Form::Number, |number| Some(number.to_string()));
+value!(Rate => Form::Rate, |rate| Some(rate.to_string()));
 value!(String => Form::Text, |text| Some(quoted(text)));
 value!(PathBuf => Form::Path, |path| Some(quoted(path.display())));
 value!(SocketAddr => Form::Address, |address| Some(quoted(address)));
@@ -91,6 +92,7 @@ value!(TimeSpan => Form::Duration, |span| Some(quoted(span)));
 value!(ByteSize => Form::Size, |size| Some(quoted(size)));
 value!(Cidr => Form::AddressBlock, |block| Some(quoted(block)));
 value!(BTreeMap<String, TenantQuotas> => Form::Quotas, |all| all.is_empty().then(|| "{}".to_owned()));
+value!(BTreeMap<String, ClientKind> => Form::Kinds, |all| all.is_empty().then(|| "{}".to_owned()));
 value!(Token => Form::Text, |_secret| None);
 value!(AuthHttp, ClusterTls => Form::Section, |_| None);
 
@@ -131,7 +133,7 @@ macro_rules! ranged {
     )*};
 }
 
-ranged!(u8, u16, u32, TimeSpan, ByteSize);
+ranged!(u8, u16, u32, Rate, TimeSpan, ByteSize);
 
 impl<T: Ranged> Ranged for Option<T> {
     type Bound = T::Bound;

@@ -1,4 +1,4 @@
-//! Durations and sizes with units, such as `30s`, `1h30m` and `64KiB`.
+//! Durations and sizes with units, such as `30s`, `1h30m` and `64KiB`, and rates.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,6 +13,32 @@ pub struct TimeSpan(Duration);
 /// A number of bytes in whole numbers with a unit, such as `512B`, `64KiB`, `1MiB` or `10MB`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ByteSize(u64);
+
+/// A number per second, which may be a fraction.
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Deserialize, derive_more::Display)]
+#[serde(try_from = "f64")]
+pub struct Rate(pub f64);
+
+impl TryFrom<f64> for Rate {
+    type Error = &'static str;
+
+    fn try_from(rate: f64) -> Result<Self, Self::Error> {
+        let is_valid = rate == 0.0 || rate >= 0.000_001;
+        is_valid
+            .then_some(Self(rate))
+            .ok_or("a rate is 0, or at least 0.000001")
+    }
+}
+
+impl Serialize for Rate {
+    /// Writes a whole number without a fraction, since nodes compare their settings as text.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0.fract() == 0.0 {
+            return serializer.serialize_i64(self.0 as i64);
+        }
+        serializer.serialize_f64(self.0)
+    }
+}
 
 /// Text that is not a duration or size, with an example of what is.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -12,6 +12,7 @@ use broker::operator::{DrainPhase, Operator};
 use cluster::proto::{Candidate, DeclareStream, Stream, partition_request::Request};
 use cluster::{CANDIDATE_TIMEOUT, StreamError, fault};
 use futures_util::future::join3;
+use metrics::Gauge;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,7 +43,14 @@ pub(crate) struct Channels {
 
 /// Runs until `stop`.
 pub(crate) async fn run(operator: Operator, channels: Channels) {
-    let declaring = declare(&operator, channels.definition.clone(), &channels.declared);
+    // The series exist on every node, so that a rate does not miss the first count.
+    let undeclared = Counters::new(&channels.definition.borrow().name).undeclared;
+    let declaring = declare(
+        &operator,
+        channels.definition.clone(),
+        &channels.declared,
+        &undeclared,
+    );
     let growing = grow(&operator, channels.definition.clone());
     let mut candidate = LocalCandidate {
         operator: operator.clone(),
@@ -54,12 +62,11 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         running: None,
         history: Arc::default(),
     };
-    // The series exist on every node, so that a rate does not miss the first count.
-    Counters::new(&candidate.definition.borrow().name);
     channels
         .stop
         .run_until_cancelled(join3(declaring, growing, candidate.stand()))
         .await;
+    undeclared.set(0);
     candidate.withdraw().await;
 }
 
@@ -69,6 +76,7 @@ async fn declare(
     operator: &Operator,
     mut current: watch::Receiver<Arc<Definition>>,
     done: &watch::Sender<Option<u64>>,
+    undeclared: &Gauge,
 ) {
     let streams = operator.cluster().streams();
     let mut is_reported = false;
@@ -92,6 +100,7 @@ async fn declare(
                 declaration.is_keyed_by_topic = None;
             }
             if let Err(error) = streams.declare(&definition.stream_name(), declaration).await {
+                undeclared.set(1);
                 if !is_reported {
                     is_reported = true;
                     warn!(integration = definition.name, %error, "integration does not collect messages yet: retrying");
@@ -106,6 +115,7 @@ async fn declare(
             }
         }
         is_reported = false;
+        undeclared.set(0);
         done.send_replace(Some(definition.fingerprint));
         tokio::select! {
             biased;

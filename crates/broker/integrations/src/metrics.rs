@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use metrics::{Counter, counter, describe_counter};
+use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
 const MESSAGES: &str = "flotilla_integration_messages_total";
 const FAILURES: &str = "flotilla_integration_failures_total";
 const ROWS_SKIPPED: &str = "flotilla_integration_rows_skipped_total";
 const SESSIONS_LOST: &str = "flotilla_integration_sessions_lost_total";
+const UNDECLARED: &str = "flotilla_integration_undeclared";
 
 /// A counter that also knows its part of the present run, for `flotilla ctl integrations show`.
 pub(crate) struct RunCounter {
@@ -51,6 +52,7 @@ pub(crate) struct Counters {
     pub(crate) lost: Counter,
     pub(crate) failures: Counter,
     pub(crate) sessions_lost: Counter,
+    pub(crate) undeclared: Gauge,
 }
 
 impl Counters {
@@ -65,6 +67,10 @@ impl Counters {
             ROWS_SKIPPED,
             "Conflicting rows that an integration has left out, as its on_conflict says"
         );
+        describe_gauge!(
+            UNDECLARED,
+            "1 while this node fails to declare an integration of its configuration"
+        );
         let messages =
             |result: &'static str| counter!(MESSAGES, "integration" => name.to_owned(), "result" => result);
         Self {
@@ -77,6 +83,7 @@ impl Counters {
             lost: messages("lost"),
             failures: counter!(FAILURES, "integration" => name.to_owned()),
             sessions_lost: counter!(SESSIONS_LOST, "integration" => name.to_owned()),
+            undeclared: gauge!(UNDECLARED, "integration" => name.to_owned()),
         }
     }
 }

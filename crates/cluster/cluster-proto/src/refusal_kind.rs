@@ -22,6 +22,7 @@ words! {
         Drop = "drop",
         Expiry = "expiry",
         Certificate = "certificate",
+        Throttle = "throttle",
     }
 }
 
@@ -30,7 +31,7 @@ impl RefusalKind {
     pub const fn description(self) -> &'static str {
         match self {
             Self::Login => "missing, wrong, expired or revoked credentials",
-            Self::Ban => "a banned client id, user or address",
+            Self::Ban => "a banned client id, user, address or certificate",
             Self::Rule => "denied by access rules, or a reserved topic",
             Self::Tls => "a failed TLS handshake, or TLS on a port without it",
             Self::Plaintext => "plain text on a TLS port",
@@ -46,6 +47,7 @@ impl RefusalKind {
             Self::Drop => "messages that were dropped for a receiver",
             Self::Expiry => "a session whose client has stayed away for too long",
             Self::Certificate => "a client certificate that will be refused soon",
+            Self::Throttle => "a client that a rate limit has slowed down",
         }
     }
 }

@@ -23,6 +23,13 @@ pub const REUSED_NAMES: u32 = 10;
 pub const HARMLESS_RESTORES: u32 = 10;
 /// A consumer of Kafka records its positions in the meta group.
 pub const CONSUMER_POSITIONS: u32 = 10;
+/// Shards store idempotency keys.
+pub const IDEMPOTENCY_KEYS: u32 = 10;
+/// Declared streams and undeclared groups have separate limits. Certificates can be banned, and rules
+/// have features and the condition `expired`.
+pub const CLIENT_KINDS: u32 = 10;
+/// Users have stored claims, and their timers an author.
+pub const STORED_CLAIMS: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last
 /// release. Code that runs only on a ready node needs no gate for it.

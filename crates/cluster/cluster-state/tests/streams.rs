@@ -123,6 +123,31 @@ fn the_number_of_streams_is_limited() {
 }
 
 #[test]
+fn groups_of_clients_do_not_take_the_place_of_declared_ones() {
+    let mut state = founded();
+    for number in 0..STREAMS_MAX {
+        change(&mut state, &format!("$share/{number}/t"), open(0)).unwrap();
+    }
+    let declares = |state: &mut MetaState, name: &str| {
+        change(state, name, Change::Declare(DeclareStream::default())).is_some()
+    };
+    assert!(!declares(&mut state, GROUP), "earlier protocols have one limit");
+    let version = cluster_state::protocol::CLIENT_KINDS;
+    assert!(apply(
+        &mut state,
+        Command::RaiseProtocol(cluster_proto::RaiseProtocol { version })
+    ));
+    let declared = (0..=STREAMS_MAX).filter(|number| declares(&mut state, &format!("$share/{number}/own")));
+    assert_eq!(declared.count(), STREAMS_MAX);
+    assert!(
+        declares(&mut state, "$share/0/own"),
+        "a declared group can be changed"
+    );
+    assert!(!declares(&mut state, "$share/0/t"));
+    assert!(change(&mut state, GROUP, open(0)).is_none());
+}
+
+#[test]
 fn a_tenant_leaves_as_many_groups_as_it_takes() {
     let mut meta = Meta::new();
     assert!(meta.apply(declare(1, tenants_from("claim"))));

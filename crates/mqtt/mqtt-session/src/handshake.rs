@@ -174,6 +174,14 @@ impl Handshake {
         })
     }
 
+    /// Applies a maximum that is known only after the login.
+    pub fn limit_session_expiry(&mut self, max: u32) {
+        if self.session_expiry_interval > max {
+            self.session_expiry_interval = max;
+            self.expiry_changed = self.version == ProtocolVersion::V5;
+        }
+    }
+
     /// Creates the CONNACK that accepts the connection. It has every limit that differs from the
     /// default of the standard.
     pub fn accept(&self, session_present: bool, limits: &ServerLimits) -> ConnAck {

@@ -27,23 +27,17 @@ pub fn kind_name(kind: BanKind) -> &'static str {
         BanKind::Address => "address",
         BanKind::Tenant => "tenant",
         BanKind::Token => "token",
+        BanKind::Fingerprint => "fingerprint",
     }
 }
 
 /// Checks a request, and makes the ban that begins now.
 pub fn checked(request: &BanRequest, now_ms: u64) -> anyhow::Result<Ban> {
     let is_named = |kind: &BanKind| kind_name(*kind).eq_ignore_ascii_case(&request.kind);
-    let Some(kind) = [
-        BanKind::Client,
-        BanKind::User,
-        BanKind::Address,
-        BanKind::Tenant,
-        BanKind::Token,
-    ]
-    .into_iter()
-    .find(is_named) else {
+    let mut kinds = (0..).map_while(|number: i32| BanKind::try_from(number).ok());
+    let Some(kind) = kinds.find(is_named) else {
         bail!(
-            "{:?} is not a kind of ban: write client, user, address, tenant or token",
+            "{:?} is not a kind of ban: write client, user, address, fingerprint, tenant or token",
             request.kind
         );
     };
@@ -66,12 +60,23 @@ pub fn checked(request: &BanRequest, now_ms: u64) -> anyhow::Result<Ban> {
         kind: kind.into(),
         value: match kind {
             BanKind::Address => request.value.trim().parse::<Cidr>()?.canonical(),
+            BanKind::Fingerprint => fingerprint(&request.value)?,
             _ => request.value.clone(),
         },
         reason: reason.to_owned(),
         since_ms: now_ms,
         until_ms: request.duration_s.map(|seconds| now_ms + seconds * 1000),
     })
+}
+
+/// Also takes OpenSSL's form, with capitals and colons.
+fn fingerprint(text: &str) -> anyhow::Result<String> {
+    let digits = text.trim().to_ascii_lowercase().replace(':', "");
+    ensure!(
+        digits.len() == 64 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()),
+        "a fingerprint is a SHA-256 of 64 hexadecimal digits, as `flotilla ctl clients show` prints it"
+    );
+    Ok(digits)
 }
 
 /// Reads and checks the bans in a table. `visit` also gets the row of each.

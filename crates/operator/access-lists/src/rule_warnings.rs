@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use access::LineError;
 use access::rules::{Rules, mosquitto_syntax_warnings, syntax_warnings};
-use config::{ClientIds, Config, Listener, WithoutTenant};
+use config::{ClientIds, Config, WithoutTenant};
 
 /// Maximum number of lines with a warning of their own.
 const LINES_MAX: usize = 10;
@@ -23,8 +23,9 @@ impl RuleHazards {
     /// The hazards of a configuration.
     pub fn of(config: &Config) -> Self {
         let follow_users = matches!(config.auth.client_ids, ClientIds::User | ClientIds::UserPrefix);
-        let follow_certificates = config.auth.certificate_client_id.is_some()
-            && config.listeners.iter().all(Listener::demands_certificates);
+        let follow_certificates = config.listeners.iter().all(|listener| {
+            listener.demands_certificates() && config.certificate_client_id(&listener.name).is_some()
+        });
         Self {
             are_client_ids_free: !follow_users && !follow_certificates,
             has_clients_without_tenant: config.tenants.is_on()

@@ -1,18 +1,20 @@
 //! The users, groups, rules and bans that are stored in the cluster.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::ListPage;
 
-names!(BanKind: ["client", "user", "address", "tenant", "token"]);
+names!(BanKind: ["client", "user", "address", "tenant", "token", "fingerprint"]);
 
 cluster_proto::words! {
     /// A list that can be imported and exported.
     #[derive(Serialize, Deserialize, ToSchema)]
     #[serde(rename_all = "lowercase")]
     pub enum List {
-        /// Users with their hashes and groups.
+        /// Users with their hashes, groups and claims.
         Users = "users",
         /// Access rules.
         Rules = "rules",
@@ -41,6 +43,9 @@ pub struct ListQuery {
     pub filter: String,
     /// The group whose users are listed. Empty: all users. Lists of groups and bans ignore it.
     pub group: String,
+    /// `NAME=VALUE`: only the users whose stored claim has this value. Lists of groups and bans
+    /// ignore it.
+    pub claim: String,
     /// Whether users come with their password hashes. Lists of groups and bans ignore it.
     pub hashes: bool,
     /// `next` of the previous page.
@@ -68,6 +73,10 @@ pub struct UserView {
     pub name: String,
     /// Sorted groups.
     pub groups: Vec<String>,
+    /// Stored claims by name. Each value has the date at which it was given, in milliseconds since
+    /// the Unix epoch.
+    #[serde(default)]
+    pub claims: BTreeMap<String, BTreeMap<String, u64>>,
     /// Algorithm of the password hash. `None`: the user has no password.
     #[schema(required)]
     pub hash: Option<String>,
@@ -104,6 +113,55 @@ pub struct UserRequest {
     /// Groups to leave.
     #[serde(default)]
     pub remove_groups: Vec<String>,
+    /// Replaces all stored claims. A value that the user has already keeps its date.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub claims: Option<BTreeMap<String, ClaimValues>>,
+    /// Values to add, by the name of their claim. A new stored claim replaces the claim of that name
+    /// in the user's tokens, even without values.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub add_claims: BTreeMap<String, ClaimValues>,
+    /// Values to remove, by the name of their claim. The claim must be stored, and stays.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub remove_claims: BTreeMap<String, Vec<String>>,
+    /// Stored claims to delete, so that those of the user's tokens count again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delete_claims: Vec<String>,
+}
+
+impl UserRequest {
+    /// The claims that get values.
+    pub fn given_claims(&self) -> impl Iterator<Item = (&String, &ClaimValues)> {
+        self.claims.iter().flatten().chain(&self.add_claims)
+    }
+
+    /// Number of the values that it gives.
+    pub fn given_count(&self) -> usize {
+        self.given_claims().map(|(_, values)| values.dated().len()).sum()
+    }
+}
+
+/// The values of a stored claim.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(
+    untagged,
+    expecting = "the values of a claim must be a list of strings, or an object with their dates"
+)]
+pub enum ClaimValues {
+    /// Values that are given now.
+    List(Vec<String>),
+    /// Values with the dates from which they open streams, in milliseconds since the Unix epoch.
+    Dated(BTreeMap<String, u64>),
+}
+
+impl ClaimValues {
+    /// Each value once, with its date if it has one.
+    pub fn dated(&self) -> BTreeMap<&str, Option<u64>> {
+        match self {
+            Self::List(values) => values.iter().map(|value| (&**value, None)).collect(),
+            Self::Dated(values) => values.iter().map(|(value, ms)| (&**value, Some(*ms))).collect(),
+        }
+    }
 }
 
 /// A group.

@@ -16,7 +16,7 @@ pub struct Story {
     pub dead_letters: Vec<GroupDeadLetter>,
     /// The latest refused logins of the client, newest first.
     pub refused_logins: Vec<crate::RefusalView>,
-    /// Missing information, with the reason.
+    /// A rate limit that has throttled the client, and missing information with the reason.
     pub notes: Vec<String>,
 }
 

@@ -61,6 +61,9 @@ pub(crate) struct Target {
     /// IP address or CIDR block.
     #[arg(long, value_name = "ADDRESS")]
     address: Option<String>,
+    /// SHA-256 of a client certificate, as `flotilla ctl clients show` prints it.
+    #[arg(long, value_name = "HEX")]
+    fingerprint: Option<String>,
     /// Tokens of a deleted tenant, as `flotilla ctl bans` lists them.
     #[arg(long, value_name = "TENANT/TOKEN")]
     revoked: Option<String>,
@@ -72,6 +75,7 @@ impl Target {
             ("client", &self.client),
             ("user", &self.user),
             ("address", &self.address),
+            ("fingerprint", &self.fingerprint),
             ("token", &self.revoked),
         ];
         let given = all

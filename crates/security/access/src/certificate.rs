@@ -18,6 +18,8 @@ pub struct Certificate {
     /// SHA-256 of the certificate as 64 lower-case hexadecimal digits. `None` if a proxy has sent
     /// only the common name.
     pub fingerprint: Option<String>,
+    /// Whether the listener has accepted the certificate although it has expired.
+    pub is_expired: bool,
 }
 
 /// The part of a certificate that is used as user name or client id.

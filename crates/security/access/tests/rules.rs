@@ -32,6 +32,44 @@ fn mosquitto(rules: &str, principal: &Principal) -> Permissions {
 }
 
 #[test]
+fn features_are_decided_apart_from_access_to_topics() {
+    let rules = permissions(
+        "allow share a/1/#\nallow all b/#\ndeny share a/#\ndeny retain b/#",
+        &anna(),
+    );
+    let denying_line = |text, is_shared| rules.denial_to_read(&filter(text), is_shared, !is_shared)?.line;
+    assert_eq!(denying_line("a/1/x", true), None);
+    assert_eq!(denying_line("+/1/x", true), Some(3));
+    assert_eq!(denying_line("a/2", false), None);
+    assert!(
+        !rules.may_subscribe(&filter("a/1/x")),
+        "a feature gives no access"
+    );
+    assert!(rules.may_publish(&topic("b/1")));
+    assert!(rules.denial_to_store(&topic("b/1"), false, true).is_none());
+    for (acl, is_denied) in [
+        (Permissions::default(), true),
+        (Permissions::unrestricted(), false),
+    ] {
+        let denial = acl
+            .followed_by(Some(rules.clone()))
+            .denial_to_store(&topic("b/1"), true, false);
+        assert_eq!(denial.is_some(), is_denied);
+    }
+}
+
+#[test]
+fn words_that_older_nodes_lack_are_detected() {
+    for (rules, is_new) in [
+        ("deny replay #", true),
+        ("deny all # expired", true),
+        ("deny all expired/share", false),
+    ] {
+        assert_eq!(Rules::parse(rules).unwrap().has_new_words(), is_new, "{rules}");
+    }
+}
+
+#[test]
 fn topics_without_a_rule_are_denied() {
     let none = permissions("", &anna());
     assert!(!none.may_publish(&topic("a")));

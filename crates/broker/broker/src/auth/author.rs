@@ -1,36 +1,30 @@
 //! Converts between a `Principal` (a client's identity, as the access rules see it) and an `Author`
-//! (the same identity, stored with a will).
+//! (the same identity, stored with a will or a timer).
 //!
 //! The rules may change before a will is published. They are then applied to the author, since the
 //! client is gone.
 
 use access::{Certificate, Principal};
+use cluster::Cluster;
 use cluster::proto::{Author, CertificateNames, Claim};
-use mqtt_codec::Will;
-
-use crate::auth::client_access::ClientAccess;
+use mqtt_codec::QoS;
+use mqtt_topic::TopicName;
 
 /// Maximum size of a stored principal, since wills are replicated. A will whose principal is larger
 /// is stored without it.
 const BYTES_MAX: usize = 4096;
 
-/// Returns the author to store with a will, whose topic includes the tenant's prefix.
+/// Returns the author to store with a will or a timer, whose topic lacks the tenant's prefix.
 ///
 /// A client's own `acl`, from its token or the login service, is not stored. If it allows the will
 /// without the broker's rules, the author gets a marker instead: a claim without a name, which no
 /// client can have.
 ///
-/// A principal that is too large gives an empty author, which still tells the will from a stored
-/// QoS 2 message. The rules then see only the session's user name and client id.
-pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
-    let principal = &access.login.principal;
-    let topic = will.publication.topic();
+/// A principal that is too large gives an author with only its user name, which still tells the
+/// will from a stored QoS 2 message. The rules then see only the user name and the client id.
+pub(crate) fn of_message(principal: &Principal, topic: &TopicName, qos: QoS, retain: bool) -> Box<Author> {
     let is_allowed = principal.acl.as_ref().is_some_and(|acl| {
-        let seen = access
-            .tenant
-            .as_ref()
-            .and_then(|tenant| tenant.leave_topic(topic));
-        let verdict = acl.publish_as(seen.as_ref().unwrap_or(topic), will.qos as u8, will.retain);
+        let verdict = acl.publish_as(topic, qos as u8, retain);
         verdict.is_allowed && (verdict.in_acl || acl.is_final())
     });
     let author = if is_allowed {
@@ -43,7 +37,15 @@ pub(crate) fn of_will(will: &Will, access: &ClientAccess) -> Option<Author> {
     } else {
         of(principal)
     };
-    author.or_else(|| Some(Author::default()))
+    Box::new(author.unwrap_or_else(|| Author {
+        user: principal.user.clone().filter(|user| user.len() <= BYTES_MAX),
+        ..Author::default()
+    }))
+}
+
+/// Whether a user has stored claims. Only the timers of such a user need an author.
+pub(crate) fn has_stored_claims(cluster: &Cluster, user: Option<&str>) -> bool {
+    user.is_some_and(|user| cluster.read_access(|state| !state.claims().of(user).is_empty()))
 }
 
 /// Whether the client's `acl` has allowed the will, so that no rule applies.
@@ -62,6 +64,7 @@ pub(crate) fn of(principal: &Principal) -> Option<Author> {
         groups,
         claims,
         certificate,
+        stored_claims: _,
         acl: _,
     } = principal;
     let claim = |(name, values): (&String, &Vec<String>)| Claim {
@@ -85,6 +88,7 @@ pub(crate) fn of(principal: &Principal) -> Option<Author> {
             email: certificate.emails.clone(),
             uri: certificate.uris.clone(),
             fingerprint: certificate.fingerprint.clone(),
+            is_expired: certificate.is_expired,
         }),
     })
 }
@@ -122,6 +126,7 @@ pub(crate) fn principal(author: &Author) -> Option<Principal> {
         emails: names.email.clone(),
         uris: names.uri.clone(),
         fingerprint: names.fingerprint.clone(),
+        is_expired: names.is_expired,
     });
     Some(Principal {
         user: author.user.clone(),
@@ -133,6 +138,7 @@ pub(crate) fn principal(author: &Author) -> Option<Principal> {
         claims: claims
             .map(|claim| (claim.name.clone(), claim.values.clone()))
             .collect(),
+        stored_claims: Box::default(),
         certificate: certificate.map(Into::into),
         acl: None,
     })
@@ -140,18 +146,14 @@ pub(crate) fn principal(author: &Author) -> Option<Principal> {
 
 #[cfg(test)]
 mod tests {
-    use config::WideSubscriptions;
-    use mqtt_codec::{MessageProperties, Publication, QoS};
-    use mqtt_topic::TopicName;
-
     use super::*;
-    use crate::auth::{AcceptedLogin, Anonymous};
 
     fn everything() -> Principal {
         Principal {
             user: Some("anna".to_owned()),
             tenant: Some("acme".to_owned()),
             acl: None,
+            stored_claims: Box::default(),
             client_id: "c-1".to_owned(),
             address: "2001:db8::1".parse().unwrap(),
             listener: Some("mqtts".to_owned()),
@@ -164,6 +166,7 @@ mod tests {
                     emails: vec!["a@example".to_owned()],
                     uris: vec!["urn:7".to_owned()],
                     fingerprint: Some("e1ca".to_owned()),
+                    is_expired: true,
                 }
                 .into(),
             ),
@@ -180,19 +183,12 @@ mod tests {
     }
 
     #[test]
-    fn a_will_of_an_oversized_principal_has_an_empty_author() {
+    fn a_will_of_an_oversized_principal_has_only_a_user_name() {
         let mut client = everything();
         client.groups = vec!["x".repeat(BYTES_MAX)];
-        let accepted = AcceptedLogin::new(client, crate::auth::LoginMethod::Jwt);
-        let access = ClientAccess::new(&Anonymous, WideSubscriptions::Filter, accepted, None);
         let topic = TopicName::parse("t".into()).unwrap();
-        let will = Will {
-            publication: Publication::from_parts(topic, &MessageProperties::default(), "gone".into()),
-            qos: QoS::ExactlyOnce,
-            retain: false,
-            delay_interval: 0,
-        };
-        let author = of_will(&will, &access).expect("the outbox must not take it for a released message");
+        let author = of_message(&client, &topic, QoS::ExactlyOnce, false);
+        assert_eq!(author.user(), "anna");
         assert!(principal(&author).is_none() && !is_allowed_by_acl(&author));
     }
 

@@ -6,6 +6,27 @@ use access::Cidr;
 use cluster::proto::{Ban, BanKind};
 use cluster::{Clock, Cluster, shown_user};
 
+use crate::net::Origin;
+
+/// Like `find`, with the address and the certificate of a connection.
+pub(crate) fn of_connection(
+    cluster: &Cluster,
+    origin: &Origin,
+    user: Option<&str>,
+    client: Option<&str>,
+) -> Option<String> {
+    find(cluster, Some(origin.peer.ip()), user, client).or_else(|| {
+        let fingerprint = origin.certificate.as_ref()?.fingerprint.as_ref()?;
+        let now_ms = cluster.clock().now_ms();
+        cluster.read_access(|state| {
+            state
+                .bans()
+                .get(BanKind::Fingerprint, fingerprint, now_ms)
+                .map(describe)
+        })
+    })
+}
+
 /// Describes the ban in force for this address, user or client id, for operators. The client id
 /// includes the tenant, which may be suspended.
 pub(crate) fn find(
@@ -54,6 +75,7 @@ fn describe(ban: &Ban) -> String {
         BanKind::Client => "the client id is banned".to_owned(),
         BanKind::User => "the user is banned".to_owned(),
         BanKind::Address => format!("{} is banned", ban.value),
+        BanKind::Fingerprint => "the certificate is banned".to_owned(),
         BanKind::Tenant => "the tenant is suspended".to_owned(),
         BanKind::Token => "the token is revoked".to_owned(),
     };

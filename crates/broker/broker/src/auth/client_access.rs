@@ -33,7 +33,7 @@ pub(crate) struct ClientAccess {
     /// Whether a subscription is accepted if the rules allow only a part of it.
     accepts_wide: bool,
     /// Whether each message is checked again before delivery. After a rule change, messages that
-    /// only the old rules allowed may still be queued.
+    /// only the old rules allowed may still be queued. The values of claims change at any time.
     pub(crate) judges_each: bool,
     /// The cached answers of the login service, allocated at the first question about a topic.
     pub(crate) grants: Option<Box<ServiceGrants>>,
@@ -67,21 +67,46 @@ impl ClientAccess {
         Self {
             login,
             tenant,
+            judges_each: permissions.as_ref().is_some_and(Permissions::has_lookups),
             permissions: permissions.map(Arc::new),
             accepts_wide: wide_subscriptions == WideSubscriptions::Filter,
-            judges_each: false,
             grants: None,
             cache_generation: 0,
         }
     }
 
     /// Takes the permissions that the login has now, and forgets the decisions on messages.
-    pub(crate) fn renew(&mut self, authenticator: &dyn Authenticator) {
-        self.permissions = authenticator.permissions(&self.login.principal).map(Arc::new);
-        self.judges_each = false;
+    /// Returns true if they have changed.
+    pub(crate) fn renew(&mut self, authenticator: &dyn Authenticator) -> bool {
+        let permissions = authenticator.permissions(&self.login.principal).map(Arc::new);
+        let has_changed = permissions != self.permissions;
+        self.permissions = permissions;
+        self.judges_each = self.has_lookups();
         if let Some(grants) = &mut self.grants {
             grants.forget_published();
         }
+        has_changed
+    }
+
+    /// Whether the client's rights depend on the values of a claim.
+    pub(crate) fn has_lookups(&self) -> bool {
+        self.permissions.as_deref().is_some_and(Permissions::has_lookups)
+    }
+
+    /// Whether publishing to a topic is denied because of the present values of a claim.
+    pub(crate) fn lacks_value(&self, topic: &TopicName) -> bool {
+        self.permissions
+            .as_ref()
+            .is_some_and(|rules| rules.lacks_value(topic))
+    }
+
+    /// Whether a stream has stored a message before the client got the value that allows its topic.
+    pub(crate) fn is_before_value(&self, topic: &TopicName, stored_at_ms: u64) -> bool {
+        let Some(rules) = self.permissions.as_ref().filter(|_| self.judges_each) else {
+            return false;
+        };
+        let then = rules.receive_from(topic, stored_at_ms);
+        (!then.is_allowed || then.needs_service) && then != rules.receive(topic)
     }
 
     pub(crate) fn tenant_key(&self) -> TenantKey {
@@ -136,6 +161,19 @@ impl ClientAccess {
         Some(verdict.is_allowed)
     }
 
+    /// The decision of the rule that denies retaining or delaying this message, if any.
+    pub(crate) fn denial_to_store(&self, topic: &TopicName, retain: bool, is_timer: bool) -> Option<Verdict> {
+        self.permissions
+            .as_ref()?
+            .denial_to_store(topic, retain, is_timer)
+    }
+
+    /// The decision of the rule that denies this shared subscription or reader of a stream, if any.
+    pub(crate) fn denial_to_read(&self, filter: &SubscriptionFilter, reads_stream: bool) -> Option<Verdict> {
+        let rules = self.permissions.as_ref()?;
+        rules.denial_to_read(filter.filter(), filter.share().is_some(), reads_stream)
+    }
+
     /// Whether the login service decides on a subscription.
     pub(crate) fn needs_service(&self, filter: &SubscriptionFilter, qos: u8) -> bool {
         self.permissions
@@ -184,10 +222,13 @@ impl ClientAccess {
     }
 
     /// The part of a subscription that is accepted.
-    pub(crate) fn coverage(&self, filter: &SubscriptionFilter, qos: u8) -> Coverage {
+    pub(crate) fn coverage(&self, filter: &SubscriptionFilter, qos: u8, reads_stream: bool) -> Coverage {
         let Some(rules) = &self.permissions else {
             return Coverage::Whole;
         };
+        if self.denial_to_read(filter, reads_stream).is_some() {
+            return Coverage::Nothing;
+        }
         let verdict = rules.subscribe_at(filter.filter(), qos);
         if verdict.is_allowed && (!verdict.needs_service || self.is_granted(filter, qos)) {
             Coverage::Whole
@@ -198,10 +239,24 @@ impl ClientAccess {
         }
     }
 
-    /// Like `coverage`, for a filter in the cluster's view.
-    pub(crate) fn coverage_of_entered(&self, filter: &SubscriptionFilter, qos: u8) -> Coverage {
-        self.seen_filter(filter)
-            .map_or(Coverage::Nothing, |filter| self.coverage(&filter, qos))
+    /// Like `coverage`, for an accepted subscription in the cluster's view. If it lacks a value of a
+    /// claim, it counts as wide: it stays, and delivers nothing until the value is back.
+    pub(crate) fn coverage_of_entered(
+        &self,
+        filter: &SubscriptionFilter,
+        qos: u8,
+        reads_stream: bool,
+    ) -> Coverage {
+        let Some(filter) = self.seen_filter(filter) else {
+            return Coverage::Nothing;
+        };
+        let lacks_value = |rules: &Permissions| {
+            rules.depends_on_values(filter.filter()) && self.denial_to_read(&filter, reads_stream).is_none()
+        };
+        match self.coverage(&filter, qos, reads_stream) {
+            Coverage::Nothing if self.permissions.as_deref().is_some_and(lacks_value) => Coverage::Part,
+            coverage => coverage,
+        }
     }
 
     /// Makes the router deliver only messages that the access rules allow, from now on.

@@ -13,9 +13,9 @@ use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
 use tokio::sync::oneshot;
 
-use super::End;
 use super::handle::SessionHandle;
 use super::subscribing::Subscriptions;
+use super::{Client, End};
 use crate::limits::connection_slots::ConnectionSlot;
 
 /// The end of a session without persistence may wait this long for other commands of its shard.
@@ -90,12 +90,11 @@ impl Attachment {
     }
 
     /// Records the client's DISCONNECT. [MQTT-3.14.4-3]
-    pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect) {
+    pub(super) fn left(&mut self, packet: &mqtt_codec::Disconnect, client: &Client) {
         self.publish_will &= packet.reason_code != ReasonCode::Success;
-        let maximum = self.handle.node.live().session.session_expiry_max;
         self.new_expiry = packet
             .session_expiry_interval
-            .map(|interval| interval.min(maximum));
+            .map(|interval| interval.min(client.limits().session_expiry_max_s()));
     }
 
     /// Suppresses the will: the client may not publish it any more.

@@ -169,7 +169,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             Box::pin(self.await_readiness()).await?;
         }
         self.check_node(connect.version)?;
-        let handshake = self.negotiate(&connect)?;
+        let mut handshake = self.negotiate(&connect)?;
         // Bans are checked before the expensive login, and again with the verified names.
         self.check_bans(connect.version, connect.username.as_deref(), None)?;
         // If users or rules are reloaded from here on, `acquire` has the connection checked again.
@@ -181,6 +181,11 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let client = self.client_id(&access, &handshake)?;
         self.tenant.clone_from(&access.tenant);
         self.check_bans(connect.version, access.user(), Some(&client))?;
+        let expiry_max = self
+            .node
+            .limits_of(&access.login.principal)
+            .session_expiry_max_s();
+        handshake.limit_session_expiry(expiry_max);
         let will = match connect.will.take() {
             Some(will) => Box::pin(self.check_will(&will, &handshake, &access, &client)).await?,
             None => None,
@@ -258,7 +263,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         user: Option<&str>,
         client: Option<&str>,
     ) -> Result<(), Refusal> {
-        let ban = bans::find(&self.node.cluster, Some(self.origin.peer.ip()), user, client);
+        let ban = bans::of_connection(&self.node.cluster, &self.origin, user, client);
         self.private_cause = ban.map(|ban| Box::new(Cause::rejected(Rejected::Banned, ban)));
         match self.private_cause {
             Some(_) => Err(Refusal::new(
@@ -276,7 +281,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     fn negotiate(&self, connect: &Connect) -> Result<Handshake, Refusal> {
         let limits = &self.live.session;
         let certificate = self.origin.certificate.as_deref();
-        let by_certificate = self.node.config.auth.client_id_by(certificate).flatten();
+        let source = self.node.config.certificate_client_id(&self.origin.listener);
+        let by_certificate = source.and_then(|source| certificate?.name(source.into()));
         // A name from the certificate that is too long cannot be the client id. The client gets a
         // random one instead, and the login refuses it because it does not match the certificate.
         let by_certificate = by_certificate.filter(|name| name.len() <= limits.client_id_bytes_max);
@@ -343,7 +349,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         client: &str,
         version: ProtocolVersion,
     ) -> Result<Box<[ConnectionSlot]>, Refusal> {
-        let limits = &self.live.limits;
+        let limits = self.node.limits_of(&access.login.principal);
         let tenant = access.tenant.as_ref();
         let name: Option<Arc<str>> = tenant.map(|tenant| Arc::from(tenant.name()));
         let user = if limits.connections_per_user_max > 0 {

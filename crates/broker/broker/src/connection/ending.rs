@@ -439,7 +439,7 @@ impl<S: Stream> Connection<S> {
         client.note_end(end.reason(), end.reason_code());
         self.attachment.ending = (end.reason(), end.reason_code());
         if let End::Left(packet) = &end {
-            self.attachment.left(packet);
+            self.attachment.left(packet, client);
         }
         // Reconnecting does not reset a client's rate limits.
         let used = Carryover {

@@ -123,11 +123,16 @@ impl<S: Stream> Connection<S> {
         }
         if flags.recheck {
             self.client.reload_settings();
-            self.publishing.reload_limits(&self.client);
-            self.delivering.reload_limits(&self.client);
+            self.reload_limits();
             self.access_handler().recheck()?;
         }
         Ok(())
+    }
+
+    /// Applies the rate limits that follow from the configuration and the client's user groups.
+    pub(super) fn reload_limits(&mut self) {
+        self.publishing.reload_limits(&self.client);
+        self.delivering.reload_limits(&self.client);
     }
 
     /// Handles the answers of the cluster, which do not wait behind messages.

@@ -204,6 +204,7 @@ impl<S: Stream> Connection<S> {
             }
             if self.access.is_outdated(&self.client.node) {
                 self.access_handler().apply_cluster_changes()?;
+                self.reload_limits();
             }
             let mut progress = self.poll_operation(cx)?;
             progress |= match self.poll_mailbox(cx) {
@@ -286,7 +287,8 @@ impl<S: Stream> Connection<S> {
             }
             Some(Answer::TokenChecked(judgement)) => self.access_handler().token_checked(*judgement)?,
             Some(Answer::Renewed(renewal, decisions)) => {
-                self.access_handler().renewed(*renewal, decisions)?
+                self.access_handler().renewed(*renewal, decisions)?;
+                self.reload_limits();
             }
             Some(Answer::Rechecked(slot, decisions)) => self.access_handler().rechecked(slot, decisions)?,
             Some(Answer::CaughtUp(action)) => self.act(*action)?,

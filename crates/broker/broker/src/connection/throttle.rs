@@ -33,17 +33,17 @@ pub(super) struct Throttle {
 
 impl Default for Throttle {
     fn default() -> Self {
-        Self::new(0, 0, None)
+        Self::new(0.0, 0.0, None)
     }
 }
 
 impl Throttle {
     /// `messages` and `bytes` are limits per second; 0 means no limit.
-    pub(super) fn new(messages: u64, bytes: u64, tenant: Option<Arc<Tenant>>) -> Self {
+    pub(super) fn new(messages: f64, bytes: f64, tenant: Option<Arc<Tenant>>) -> Self {
         Self {
             messages: RateLimiter::new(messages, BURST_US),
             bytes: RateLimiter::new(bytes, BURST_US),
-            overload: RateLimiter::new(0, OVERLOAD_BURST_US),
+            overload: RateLimiter::new(0.0, OVERLOAD_BURST_US),
             level: Level::Normal,
             tenant_allowed_at_ms: tenant.as_ref().map_or(0, |tenant| tenant.allowed_at_ms()),
             tenant,
@@ -62,7 +62,7 @@ impl Throttle {
     }
 
     /// Changes the limits. A pause because of a limit that changes ends at once.
-    pub(super) fn change(&mut self, messages: u64, bytes: u64, now_ms: u64) {
+    pub(super) fn change(&mut self, messages: f64, bytes: f64, now_ms: u64) {
         self.messages.change(messages, now_ms * 1000);
         self.bytes.change(bytes, now_ms * 1000);
     }
@@ -115,7 +115,7 @@ impl Throttle {
             return;
         }
         self.level = level;
-        let rate = level.bytes_per_second_max();
+        let rate = level.bytes_per_second_max() as f64;
         self.overload.set(rate, now_us, OVERLOAD_WAIT_US);
         self.overload.charge(bytes as u64, now_us);
         self.overload.set(rate, now_us, OVERLOAD_WAIT_US);
@@ -140,8 +140,8 @@ pub(super) struct DeliveryLimiter {
 impl DeliveryLimiter {
     /// `messages` and `bytes` are limits per second; 0 means no limit. Returns `None` if there is
     /// neither.
-    pub(super) fn new(messages: u64, bytes: u64) -> Option<Box<Self>> {
-        (messages > 0 || bytes > 0).then(|| {
+    pub(super) fn new(messages: f64, bytes: f64) -> Option<Box<Self>> {
+        (messages > 0.0 || bytes > 0.0).then(|| {
             Box::new(Self {
                 messages: RateLimiter::new(messages, BURST_US),
                 bytes: RateLimiter::new(bytes, BURST_US),
@@ -161,9 +161,9 @@ impl DeliveryLimiter {
     }
 
     /// Changes the limits. A pause because of a limit that changes ends at once.
-    pub(super) fn change(limiter: &mut Option<Box<Self>>, messages: u64, bytes: u64, now_ms: u64) {
+    pub(super) fn change(limiter: &mut Option<Box<Self>>, messages: f64, bytes: f64, now_ms: u64) {
         match limiter {
-            Some(limiter) if messages > 0 || bytes > 0 => {
+            Some(limiter) if messages > 0.0 || bytes > 0.0 => {
                 limiter.messages.change(messages, now_ms * 1000);
                 limiter.bytes.change(bytes, now_ms * 1000);
             }
@@ -206,27 +206,27 @@ mod tests {
 
     #[test]
     fn deliveries_get_a_burst_of_one_second_and_then_the_rate() {
-        let mut limiter = DeliveryLimiter::new(10, 0).expect("limited");
+        let mut limiter = DeliveryLimiter::new(10.0, 0.0).expect("limited");
         let limits: Vec<_> = (0..10).filter_map(|_| limiter.charge(1_000_000, 7)).collect();
         assert_eq!(limits, [], "the burst");
         assert_eq!(limiter.charge(1, 7), Some(Limited::DeliveredMessages));
         assert_eq!(limiter.charge(1, 7), None, "each pause is reported once");
         assert_eq!(limiter.waits_until(7), Some(207));
         assert_eq!((limiter.waits_until(207), limiter.room(207).0), (None, 1));
-        let mut limiter = DeliveryLimiter::new(0, 1_000).expect("limited");
+        let mut limiter = DeliveryLimiter::new(0.0, 1_000.0).expect("limited");
         assert_eq!(limiter.room(7), (usize::MAX, 1_000));
         assert_eq!(limiter.charge(3_000, 7), Some(Limited::DeliveredBytes));
         assert_eq!(limiter.waits_until(7), Some(2_007));
         let mut limiter = Some(limiter);
-        DeliveryLimiter::change(&mut limiter, 0, 1_000, 7);
+        DeliveryLimiter::change(&mut limiter, 0.0, 1_000.0, 7);
         assert_eq!(
             limiter.as_ref().and_then(|limiter| limiter.waits_until(7)),
             Some(2_007),
             "an unchanged limit keeps its pause"
         );
-        DeliveryLimiter::change(&mut limiter, 0, 100_000, 7);
+        DeliveryLimiter::change(&mut limiter, 0.0, 100_000.0, 7);
         assert_eq!(limiter.as_ref().and_then(|limiter| limiter.waits_until(7)), None);
-        DeliveryLimiter::change(&mut limiter, 0, 0, 7);
+        DeliveryLimiter::change(&mut limiter, 0.0, 0.0, 7);
         assert!(limiter.is_none());
     }
 
@@ -250,35 +250,48 @@ mod tests {
 
     #[test]
     fn publishers_get_a_burst_of_one_second_and_then_the_rate() {
-        let by_messages = published_in_10_s(Throttle::new(100, 0, None), 10, Level::Normal);
+        let by_messages = published_in_10_s(Throttle::new(100.0, 0.0, None), 10, Level::Normal);
         assert!((1_090..=1_110).contains(&by_messages), "{by_messages}");
-        let by_bytes = published_in_10_s(Throttle::new(0, 1_000, None), 10, Level::Normal);
+        let by_bytes = published_in_10_s(Throttle::new(0.0, 1_000.0, None), 10, Level::Normal);
         assert!((1_090..=1_110).contains(&by_bytes), "{by_bytes}");
-        let by_both = published_in_10_s(Throttle::new(100, 500, None), 10, Level::Normal);
+        let by_both = published_in_10_s(Throttle::new(100.0, 500.0, None), 10, Level::Normal);
         assert!((540..=560).contains(&by_both), "{by_both}");
     }
 
     #[test]
+    fn a_rate_below_one_a_second_pauses_only_a_client_that_exceeds_it() {
+        let mut throttle = Throttle::new(0.1, 0.0, None);
+        for now_ms in [5, 10_005, 20_005] {
+            assert_eq!(throttle.charge(10, now_ms, Level::Normal), None);
+        }
+        assert_eq!(
+            throttle.charge(10, 20_005, Level::Normal),
+            Some(Limited::Messages)
+        );
+        assert_eq!(throttle.waits_until(20_005), Some(30_005));
+    }
+
+    #[test]
     fn without_limits_reading_never_pauses() {
-        assert!(published_in_10_s(Throttle::new(0, 0, None), 1_000_000, Level::Normal) > 1_000_000);
+        assert!(published_in_10_s(Throttle::new(0.0, 0.0, None), 1_000_000, Level::Normal) > 1_000_000);
     }
 
     #[test]
     fn changing_a_limit_ends_its_pause_and_setting_the_same_one_does_not() {
-        let mut throttle = Throttle::new(0, 1_000, None);
+        let mut throttle = Throttle::new(0.0, 1_000.0, None);
         throttle.charge(50_000, 5, Level::Normal);
-        throttle.change(0, 1_000, 5);
+        throttle.change(0.0, 1_000.0, 5);
         assert_eq!(throttle.waits_until(5), Some(49_005));
-        throttle.change(0, 100_000, 5);
+        throttle.change(0.0, 100_000.0, 5);
         assert_eq!(throttle.waits_until(5), None);
-        throttle.change(100, 0, 5);
+        throttle.change(100.0, 0.0, 5);
         let by_messages = published_in_10_s(throttle, 10, Level::Normal);
         assert!((1_090..=1_110).contains(&by_messages), "{by_messages}");
     }
 
     #[test]
     fn a_message_larger_than_the_burst_delays_the_next_one() {
-        let mut throttle = Throttle::new(0, 1_000, None);
+        let mut throttle = Throttle::new(0.0, 1_000.0, None);
         assert_eq!(throttle.waits_until(5), None);
         assert_eq!(throttle.charge(5_000, 5, Level::Normal), Some(Limited::Bytes));
         assert_eq!(throttle.waits_until(5), Some(4_005));
@@ -287,7 +300,7 @@ mod tests {
 
     #[test]
     fn heavy_publishers_are_slowed_down_more_as_memory_gets_shorter() {
-        let bytes = |level| published_in_10_s(Throttle::new(0, 0, None), 1_000, level) * 1_000 / 10;
+        let bytes = |level| published_in_10_s(Throttle::new(0.0, 0.0, None), 1_000, level) * 1_000 / 10;
         let rates = [Level::Slow, Level::Refuse, Level::Shed].map(bytes);
         for (rate, level) in rates.into_iter().zip([Level::Slow, Level::Refuse, Level::Shed]) {
             let allowed = level.bytes_per_second_max();
@@ -300,7 +313,7 @@ mod tests {
 
     #[test]
     fn stored_copies_are_charged_while_memory_is_short() {
-        let mut throttle = Throttle::new(0, 0, None);
+        let mut throttle = Throttle::new(0.0, 0.0, None);
         assert_eq!(throttle.charge_stored(1 << 20, 1_000, Level::Normal), None);
         assert_eq!(throttle.charge(1_000, 1_000, Level::Shed), None);
         assert_eq!(
@@ -321,14 +334,14 @@ mod tests {
 
     #[test]
     fn light_publishers_are_not_slowed_down_while_memory_is_short() {
-        let mut throttle = Throttle::new(0, 0, None);
+        let mut throttle = Throttle::new(0.0, 0.0, None);
         let noticed = (0..100).filter_map(|second| throttle.charge(1_000, second * 1_000, Level::Shed));
         assert_eq!(noticed.count(), 0);
     }
 
     #[test]
     fn a_huge_message_causes_only_a_limited_pause_while_memory_is_short() {
-        let mut throttle = Throttle::new(0, 0, None);
+        let mut throttle = Throttle::new(0.0, 0.0, None);
         assert_eq!(throttle.charge(1 << 28, 5, Level::Shed), Some(Limited::Overload));
         assert_eq!(throttle.waits_until(5), Some(5_005));
         assert_eq!(throttle.charge(10, 5_005, Level::Normal), None);

@@ -4,7 +4,7 @@
 #[derive(Debug)]
 pub(crate) struct RateLimiter {
     /// Units per second; 0: no limit.
-    per_second: u64,
+    per_second: f64,
     /// How far `paid_at_us` may be ahead of the clock, in microseconds.
     burst_us: u64,
     paid_at_us: u64,
@@ -13,7 +13,7 @@ pub(crate) struct RateLimiter {
 impl RateLimiter {
     /// A limit of `per_second` units with bursts worth `burst_us` microseconds. 0 per second: no
     /// limit.
-    pub(crate) fn new(per_second: u64, burst_us: u64) -> Self {
+    pub(crate) fn new(per_second: f64, burst_us: u64) -> Self {
         Self {
             per_second,
             burst_us,
@@ -22,14 +22,27 @@ impl RateLimiter {
     }
 
     pub(crate) fn is_unlimited(&self) -> bool {
-        self.per_second == 0
+        self.per_second == 0.0
     }
 
     /// Records the use of `count` units.
     pub(crate) fn charge(&mut self, count: u64, now_us: u64) {
-        if let Some(cost) = count.saturating_mul(1_000_000).checked_div(self.per_second) {
-            self.paid_at_us = self.paid_at_us.max(now_us).saturating_add(cost);
+        if !self.is_unlimited() {
+            self.paid_at_us = self.paid_at_us.max(now_us).saturating_add(self.cost_us(count));
         }
+    }
+
+    fn cost_us(&self, count: u64) -> u64 {
+        (count as f64 * 1e6 / self.per_second) as u64
+    }
+
+    /// The burst holds at least one unit. Otherwise a client that keeps to a rate below one a second
+    /// would be paused after each message.
+    fn burst_us(&self) -> u64 {
+        if self.is_unlimited() {
+            return self.burst_us;
+        }
+        self.burst_us.max(self.cost_us(1))
     }
 
     /// Time at which all usage is paid off.
@@ -39,36 +52,36 @@ impl RateLimiter {
 
     /// Takes over usage from an earlier limiter, which is paid off at `paid_at_us`.
     pub(crate) fn restore_debt(&mut self, paid_at_us: u64) {
-        if self.per_second > 0 {
+        if !self.is_unlimited() {
             self.paid_at_us = self.paid_at_us.max(paid_at_us);
         }
     }
 
     /// Changes the rate. Earlier usage still counts, but delays the client by at most `ahead_us`
     /// beyond the burst.
-    pub(crate) fn set(&mut self, per_second: u64, now_us: u64, ahead_us: u64) {
+    pub(crate) fn set(&mut self, per_second: f64, now_us: u64, ahead_us: u64) {
         self.per_second = per_second;
-        let longest = now_us.saturating_add(self.burst_us).saturating_add(ahead_us);
-        self.paid_at_us = match per_second {
-            0 => 0,
-            _ => self.paid_at_us.min(longest),
+        let longest = now_us.saturating_add(self.burst_us()).saturating_add(ahead_us);
+        self.paid_at_us = if self.is_unlimited() {
+            0
+        } else {
+            self.paid_at_us.min(longest)
         };
     }
 
     /// Returns the number of units allowed now. If it is above 0, one message of any size may pass.
     pub(crate) fn room(&self, now_us: u64) -> u64 {
-        if self.per_second == 0 {
+        if self.is_unlimited() {
             return u64::MAX;
         }
         let ahead_us = now_us
-            .saturating_add(self.burst_us)
+            .saturating_add(self.burst_us())
             .saturating_sub(self.paid_at_us);
-        let units = u128::from(ahead_us.min(self.burst_us)) * u128::from(self.per_second) / 1_000_000;
-        u64::try_from(units).unwrap_or(u64::MAX)
+        (ahead_us.min(self.burst_us()) as f64 * self.per_second / 1e6) as u64
     }
 
     /// Changes the rate, if it differs, as `set` does with `ahead_us` 0.
-    pub(crate) fn change(&mut self, per_second: u64, now_us: u64) {
+    pub(crate) fn change(&mut self, per_second: f64, now_us: u64) {
         if self.per_second != per_second {
             self.set(per_second, now_us, 0);
         }
@@ -76,7 +89,7 @@ impl RateLimiter {
 
     /// Time in milliseconds from which the next unit is allowed.
     pub(crate) fn allowed_at_ms(&self) -> u64 {
-        self.paid_at_us.saturating_sub(self.burst_us).div_ceil(1000)
+        self.paid_at_us.saturating_sub(self.burst_us()).div_ceil(1000)
     }
 }
 
@@ -86,23 +99,23 @@ mod tests {
 
     #[test]
     fn room_is_the_unused_part_of_the_burst() {
-        let mut meter = RateLimiter::new(1_000, 1_000_000);
+        let mut meter = RateLimiter::new(1_000.0, 1_000_000);
         assert_eq!(meter.room(5_000_000), 1_000);
         meter.charge(400, 5_000_000);
         assert_eq!(meter.room(5_000_000), 600);
         meter.charge(2_000, 5_000_000);
         assert_eq!((meter.room(5_000_000), meter.room(6_500_000)), (0, 100));
-        assert_eq!(RateLimiter::new(0, 1_000_000).room(0), u64::MAX);
+        assert_eq!(RateLimiter::new(0.0, 1_000_000).room(0), u64::MAX);
     }
 
     #[test]
     fn changing_the_rate_caps_the_delay_and_removing_it_clears_it() {
-        let mut meter = RateLimiter::new(1_000, 100_000);
+        let mut meter = RateLimiter::new(1_000.0, 100_000);
         meter.charge(60_000, 1_000_000);
         assert_eq!(meter.allowed_at_ms(), 60_900);
-        meter.set(10, 1_000_000, 500_000);
+        meter.set(10.0, 1_000_000, 500_000);
         assert_eq!(meter.allowed_at_ms(), 1_500);
-        meter.set(0, 1_000_000, 500_000);
+        meter.set(0.0, 1_000_000, 500_000);
         assert_eq!(meter.allowed_at_ms(), 0);
     }
 }

@@ -103,7 +103,7 @@ impl Tenant {
     fn new(space: TopicSpace, quotas: config::Tenants) -> Self {
         let rate = Rate {
             messages: RateLimiter::new(quotas.publish_messages_per_second_max.into(), BURST_US),
-            bytes: RateLimiter::new(quotas.publish_bytes_per_second_max.get(), BURST_US),
+            bytes: RateLimiter::new(quotas.publish_bytes_per_second_max.get() as f64, BURST_US),
         };
         Self {
             space,
@@ -128,7 +128,7 @@ impl Tenant {
         let messages = quotas.publish_messages_per_second_max.into();
         rate.messages.change(messages, now_ms * 1000);
         rate.bytes
-            .change(quotas.publish_bytes_per_second_max.get(), now_ms * 1000);
+            .change(quotas.publish_bytes_per_second_max.get() as f64, now_ms * 1000);
         self.quotas.store(Arc::new(quotas));
     }
 

@@ -141,13 +141,15 @@ impl ListenerTls {
 
     /// Performs the server side of a TLS handshake, and limits the record size if the client
     /// requests it. The costly answer to the ClientHello waits for one of the `turns`; if that would
-    /// take too long, the error is `ResourceBusy`. `now_ms` is the cluster's time.
+    /// take too long, the error is `ResourceBusy`. `now_ms` is the cluster's time. `refused` gets the
+    /// unverified names of a certificate that fails the checks.
     pub(crate) async fn accept(
         self: Arc<Self>,
         stream: HandshakeSocket,
         turns: &Queue,
         keys: Arc<TicketKeys>,
         now_ms: u64,
+        refused: &mut Option<Arc<Certificate>>,
     ) -> io::Result<(TlsStream<HandshakeSocket>, Option<PeerCertificate>)> {
         let hello = client_hello::read(stream).await?;
         let turn = turns
@@ -174,12 +176,15 @@ impl ListenerTls {
                 .map_or(configured, |wanted| wanted.min(configured)),
             now_ms,
             session: Mutex::default(),
+            refused: Mutex::default(),
         });
         let config = self.config(&files, &handshake).map_err(io::Error::other)?;
         // This call exchanges the keys and signs. Its future waits for the client.
         let answered = hello.handshake.into_stream(config);
         drop(turn);
-        let stream = answered.await?;
+        let stream = answered
+            .await
+            .inspect_err(|_| *refused = handshake.refused.lock().take())?;
         let chain = handshake.finish(stream.get_ref().1.peer_certificates())?;
         if let (Some(trust), Some(chain)) = (&files.trust, &chain) {
             self.warn_of_signer(trust, chain);
@@ -218,7 +223,9 @@ impl ListenerTls {
 impl PeerCertificate {
     /// Returns the names in the certificate, or `None` if they cannot be read.
     pub(crate) fn names(&self) -> Option<Certificate> {
-        panics::contained(|| Certificate::parse(self.chain.presented.first()?))
+        let mut names = panics::contained(|| Certificate::parse(self.chain.presented.first()?))?;
+        names.is_expired = self.chain.is_expired;
+        Some(names)
     }
 
     pub(crate) fn end(&self) -> CertificateEnd {
@@ -287,7 +294,15 @@ fn read_files(listener: &Listener, provider: &CryptoProvider) -> Result<Arc<TlsF
 }
 
 fn read_trust(listener: &Listener) -> Result<Option<Trust>, PemError> {
-    let read = |ca: &Path| Trust::read(ca, listener.client_crl.as_deref(), listener.client_ca_strict);
+    let lists = listener.client_crl.as_deref();
+    let read = |ca: &Path| {
+        Trust::read(
+            ca,
+            lists,
+            listener.client_ca_strict,
+            listener.allow_expired_certificates,
+        )
+    };
     listener.client_ca.as_deref().map(read).transpose()
 }
 

@@ -3,12 +3,14 @@
 
 pub(crate) mod drain;
 pub(crate) mod entrance;
+pub(crate) mod idempotency;
 mod intake;
 pub(crate) mod sys_topics;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
+use access::Principal;
 use access::http_auth::StoredDenials;
 use access::rules::AutoSubscription;
 use admission::{CONNECT_WAIT, Queue};
@@ -187,6 +189,16 @@ impl Node {
     /// The current settings.
     pub(crate) fn live(&self) -> Guard<Arc<ReloadableSettings>> {
         self.live.load()
+    }
+
+    /// The current limits for a client, with those of its kinds.
+    pub(crate) fn limits_of(&self, principal: &Principal) -> Limits {
+        let limits = &self.live().limits;
+        if limits.kinds.is_empty() {
+            return limits.clone();
+        }
+        let listener = principal.listener.as_deref().unwrap_or_default();
+        limits.of_client(&self.authenticator.groups(principal), listener)
     }
 
     /// The tenants, with the settings that all nodes use now.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use access::rules::Verdict;
 use cluster::proto::{AlarmCondition, BoundToken};
 use cluster::{Clock, RefusalKind};
 use mqtt_codec::ReasonCode;
@@ -130,9 +131,20 @@ impl Audit {
 
     /// Counts, stores and logs an action that the access rules denied.
     pub(crate) fn denied(&self, client: &ClientAccess, what: Denied, topic: &str) {
+        self.denied_by(None, client, what, topic);
+    }
+
+    /// Like `denied`. `denial` is the deciding rule, if the caller knows it.
+    pub(crate) fn denied_by(
+        &self,
+        denial: Option<Verdict>,
+        client: &ClientAccess,
+        what: Denied,
+        topic: &str,
+    ) {
         self.metrics.denied(what);
-        let verdict = client
-            .verdict(what, topic)
+        let verdict = denial
+            .or_else(|| client.verdict(what, topic))
             .filter(|verdict| !verdict.is_allowed)
             .unwrap_or_default();
         let client_id = client.client_id_in_cluster_view();

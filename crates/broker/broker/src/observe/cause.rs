@@ -271,6 +271,10 @@ impl Cause {
                 "let its receivers catch up, delete what `flotilla ctl tenants show` lists, or raise \
                  tenants.stored_bytes_max",
             ),
+            Limited::Keys => (
+                "too many idempotency keys of this sender in 24 hours",
+                "raise limits.idempotency_keys_per_sender_max",
+            ),
             Limited::TenantDeleted => (
                 "the tenant was deleted after the original message had arrived",
                 "discard this message",
@@ -279,14 +283,23 @@ impl Cause {
                 "too many receipts wait to be published",
                 "publish more slowly to the topics of mqtt.receipts",
             ),
-            Limited::Messages
-            | Limited::Bytes
-            | Limited::Connects
-            | Limited::DeliveredMessages
-            | Limited::DeliveredBytes
-            | Limited::Tenant => ("a rate limit is reached", "raise the rate limit"),
+            Limited::Connects => ("a rate limit is reached", "raise limits.connects_per_second_max"),
+            Limited::Messages => return Self::throttled("publish_messages_per_second_max"),
+            Limited::Bytes => return Self::throttled("publish_bytes_per_second_max"),
+            Limited::DeliveredMessages => return Self::throttled("deliver_messages_per_second_max"),
+            Limited::DeliveredBytes => return Self::throttled("deliver_bytes_per_second_max"),
+            Limited::Tenant => return Self::throttled("its tenant's publish rate"),
         };
         Self::new(Kind::Limit, reason, advice)
+    }
+
+    fn throttled(limit: &str) -> Self {
+        let reason = format!("throttled by {limit}, which delays its messages");
+        Self::new(
+            Kind::Throttle,
+            reason,
+            "reduce the client's traffic, or raise the limit",
+        )
     }
 
     /// A failed TLS handshake.

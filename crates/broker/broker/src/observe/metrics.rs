@@ -102,6 +102,8 @@ pub(crate) struct Metrics {
     pub(crate) control_characters: ControlCharacters,
     /// The client ids of `Rejected::OtherUser`.
     pub(crate) kept_out: RecentClients,
+    /// The clients that a rate limit has paused.
+    pub(crate) throttled: RecentClients,
     losses: [SharedCounter; Loss::ALL.len()],
     pub(crate) drops: RecentDrops,
     pub(crate) dropped_peer_congested: SharedCounter,
@@ -224,6 +226,7 @@ impl Metrics {
             no_subscribers: counter!("flotilla_messages_dropped_total", "reason" => "no_subscribers"),
             control_characters: ControlCharacters::new(),
             kept_out: RecentClients::default(),
+            throttled: RecentClients::default(),
             losses: Loss::WORDS.map(dropped),
             drops: RecentDrops::default(),
             dropped_peer_congested: dropped("peer_congested"),

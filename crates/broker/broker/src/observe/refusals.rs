@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use access::Certificate;
 use cluster::proto::{Refusal, RefusalQuery};
 use cluster::{Clock, RefusalKind, TenantKey};
 use fair_queue::FairQueue;
@@ -73,9 +74,21 @@ impl Refused {
         }
     }
 
-    /// A refused connection, of which only the address and the listener are known.
-    pub(crate) fn connect(origin: &Origin, cause: Cause) -> Self {
+    /// A refused connection, of which only the address, the listener and any certificate are known.
+    /// The common name stands in for the client id and the user.
+    pub(crate) fn connect(origin: &Origin, mut cause: Cause) -> Self {
+        let certificate = origin.certificate.as_deref();
+        let name = beginning(certificate.and_then(Certificate::common_name).unwrap_or_default());
+        if let Some(fingerprint) = certificate.and_then(|certificate| certificate.fingerprint.as_ref()) {
+            cause.advice = format!(
+                "{} (certificate {name:?}, fingerprint {fingerprint})",
+                cause.advice
+            )
+            .into();
+        }
         Self {
+            client_id: name.to_owned(),
+            user: name.to_owned(),
             address: origin.peer.ip().to_canonical().to_string(),
             listener: origin.listener.to_string(),
             ..Self::new(cause)

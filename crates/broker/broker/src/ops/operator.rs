@@ -1,9 +1,11 @@
 //! Operations for the admin API. Requests and authorization are handled by its callers.
 
 mod access;
+mod keys;
 mod places;
 mod publish;
 mod receipts;
+mod replies;
 mod runner;
 mod sessions;
 mod streams;
@@ -38,6 +40,7 @@ use crate::routing::mailbox::{Close, DeliveryOptions};
 
 pub use crate::limits::tenant_counts::COUNTED_TENANTS_MAX;
 pub use crate::node::drain::DrainPhase;
+pub use crate::node::idempotency::{IdempotencyKey, KEY_PROPERTY};
 pub use crate::observe::cause::Cause;
 pub use crate::observe::refusals::Refused;
 pub use crate::observe::stories::STORY_CONNECTIONS;
@@ -48,6 +51,7 @@ pub use crate::ops::receipt::beginning;
 pub use places::WaitingPlace;
 pub use publish::{NewMessage, Outcome, Published, RESTORING_PUBLISHER};
 pub use receipts::{ReceiptTally, ReceiverState};
+pub use replies::ReplyWaiter;
 pub use runner::{DELETING_PUBLISHER, Feed, Runner};
 pub use sessions::Restored;
 pub use subscriptions::ChangeError;
@@ -70,6 +74,7 @@ pub struct Operator {
     watches: Arc<places::Places>,
     traces: Arc<Semaphore>,
     receipts: Arc<receipts::Waiters>,
+    replies: Arc<replies::Replies>,
     places: Arc<places::Places>,
 }
 
@@ -95,6 +100,7 @@ impl Operator {
             watches: Arc::default(),
             traces: Arc::new(Semaphore::new(trace::TRACES_MAX)),
             receipts: Arc::default(),
+            replies: Arc::default(),
             places: Arc::default(),
         }
     }
@@ -234,6 +240,11 @@ impl Operator {
     /// The client ids that this node has recently refused because they belong to other users.
     pub fn clients_kept_out(&self, max: usize) -> Vec<String> {
         self.node.metrics.kept_out.most_frequent(max)
+    }
+
+    /// The clients that rate limits have recently slowed down on this node.
+    pub fn throttled_clients(&self, max: usize) -> Vec<String> {
+        self.node.metrics.throttled.most_frequent(max)
     }
 
     /// A few of this node's clients that have stopped acknowledging.

@@ -21,11 +21,13 @@ use mqtt_topic::{FilterTree, TopicFilter};
 use prost::Message;
 
 use super::declaration::{PARTITIONS_MAX, declaration_problems, group_filter};
-use super::{MetaEffect, MetaState};
+use super::{GroupLimit, MetaEffect, MetaState};
 use crate::encoding::{Changes, named};
 use crate::placement::shard_of;
+use crate::protocol;
 
-/// Maximum number of streams and groups in a cluster.
+/// Maximum number of declared streams and groups in a cluster. Clients get backlogs for undeclared
+/// groups until there are as many of all kinds together, but those never block a declaration.
 pub const STREAMS_MAX: usize = 1000;
 const PARTITIONS_DEFAULT: u32 = 4;
 /// Most positions of one consumer. Those that have not changed for the longest time are forgotten.
@@ -233,6 +235,7 @@ impl MetaState {
         }
         match known.filter(|known| known.is_declared || known.version != open.abandoned_version) {
             Some(known) => Ok(known),
+            None if self.lacks_room(name, false) => Err(GroupLimit::Cluster.as_str()),
             None => self.new_stream(name, open.partitions, open.is_keyed_by_topic, open.spreads),
         }
     }
@@ -245,6 +248,11 @@ impl MetaState {
     ) -> Result<Stream, &'static str> {
         if !declaration_problems(name, &declare).is_empty() {
             return Err("the declaration is invalid");
+        }
+        if self.lacks_room(name, true) {
+            return Err(
+                "the cluster has 1,000 streams and groups, which is the limit: delete a declared one",
+            );
         }
         let partitions = declare.partitions;
         let is_keyed_by_topic = declare.is_keyed_by_topic;
@@ -333,6 +341,16 @@ impl MetaState {
         self.shards.min(wanted.min(PARTITIONS_MAX) as u16)
     }
 
+    /// Whether the limit keeps this name from becoming a declared stream, or an undeclared group.
+    fn lacks_room(&self, name: &str, is_declared: bool) -> bool {
+        let known = self.streams.get(name);
+        if self.protocol() < protocol::CLIENT_KINDS {
+            return known.is_none() && self.streams.iter().len() >= STREAMS_MAX;
+        }
+        let is_alike = |stream: &&Arc<Stream>| stream.is_declared == is_declared;
+        known.filter(is_alike).is_none() && self.streams.iter().filter(is_alike).count() >= STREAMS_MAX
+    }
+
     fn new_stream(
         &self,
         name: &str,
@@ -340,9 +358,6 @@ impl MetaState {
         is_keyed_by_topic: bool,
         spreads: bool,
     ) -> Result<Stream, &'static str> {
-        if self.streams.get(name).is_none() && self.streams.iter().len() >= STREAMS_MAX {
-            return Err("the cluster has 1,000 streams and groups, which is the limit: delete one");
-        }
         let count = self.partitions(partitions);
         if count == 0 {
             return Err("the cluster is not founded yet");

@@ -13,7 +13,7 @@ use cluster_proto::{
     change_stream::Change, meta_command::Command, partition_command::Action, shard_command,
     shard_response::Response,
 };
-use cluster_state::meta::{GroupLimit, NO_SUCH_STREAM, declaration_problems};
+use cluster_state::meta::{NO_SUCH_STREAM, declaration_problems};
 use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
@@ -70,12 +70,13 @@ impl Streams {
         mut open: OpenGroup,
     ) -> Result<Option<Arc<Stream>>, StreamError> {
         open.spreads = true;
-        if self.find(name).is_none() {
-            match self.group_room().limit_for(name, open.tenant_streams_max) {
-                Some(GroupLimit::Cluster) => return Ok(None),
-                Some(GroupLimit::Tenant | GroupLimit::Quota) if open.obeys_tenant_share => return Ok(None),
-                _ => {}
-            }
+        let is_limited = || {
+            self.group_room()
+                .limit_for(name, open.tenant_streams_max)
+                .is_some()
+        };
+        if open.obeys_tenant_share && self.find(name).is_none() && is_limited() {
+            return Ok(None);
         }
         // Concurrent requests all pass the check above, so the meta group repeats it.
         match self.change(name, Change::Open(open)).await {

@@ -187,6 +187,18 @@ mod tests {
     }
 
     #[test]
+    fn a_declaration_that_keeps_failing_fires_until_it_succeeds() {
+        for series in [
+            "flotilla_integration_undeclared{integration=\"hook\"}",
+            "flotilla_config_streams_undeclared",
+        ] {
+            let failing_until = |end_s: u64| firing(|at_s| format!("{series} {}", u8::from(at_s <= end_s)));
+            assert_eq!(failing_until(10), None);
+            assert_eq!(failing_until(100), Some((15, 100)));
+        }
+    }
+
+    #[test]
     fn memory_is_short_from_overload_level_2() {
         let level = |at_s: u64| format!("flotilla_overload_level {}", at_s / 200);
         assert_eq!(firing(level), Some((400, 600)));

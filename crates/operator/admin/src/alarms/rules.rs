@@ -248,6 +248,19 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "clients_throttled",
+        alert: "FlotillaClientsThrottled",
+        metric: "flotilla_rate_limited_total",
+        only: Some(("kind", "messages|bytes|delivered_messages|delivered_bytes|tenant")),
+        subject: Subject::Cluster,
+        test: Test::Events,
+        title: "Clients are throttled",
+        text: "Rate limits have delayed their messages in the last five minutes. `flotilla ctl refusals \
+               --kind throttle` names the limits.",
+        page: "refusals?kind=throttle",
+        ..POSITIVE
+    },
+    Rule {
         name: "messages_denied",
         alert: "FlotillaMessagesDenied",
         metric: "flotilla_access_denied_total",
@@ -399,6 +412,28 @@ pub(super) const RULES: &[Rule] = &[
         ..POSITIVE
     },
     Rule {
+        name: "integration_undeclared",
+        alert: "FlotillaDeclarationFailed",
+        severity: Critical,
+        metric: "flotilla_integration_undeclared",
+        subject: Subject::Label("integration"),
+        lasts_s: 15,
+        title: "Integration {subject} is not declared",
+        text: "If it is new, it collects no messages. The node's log has the reason.",
+        page: "integrations",
+        ..POSITIVE
+    },
+    Rule {
+        name: "streams_undeclared",
+        alert: "FlotillaDeclarationFailed",
+        severity: Critical,
+        metric: "flotilla_config_streams_undeclared",
+        lasts_s: 15,
+        title: "{subject} has not declared {value} of its streams and groups",
+        text: "New ones collect no messages. The node's log has the reason.",
+        ..POSITIVE
+    },
+    Rule {
         name: "integration_differs",
         alert: "FlotillaIntegrationEntriesDiffer",
         metric: "flotilla_integration_differing_nodes",
@@ -495,6 +530,7 @@ pub(crate) fn clients_of(condition: &AlarmCondition, operator: &Operator) -> Vec
         "client_certificates_expiring" => operator.clients_with_ending_certificates(CLIENTS_MAX),
         "clients_kept_out" => operator.clients_kept_out(CLIENTS_MAX),
         "control_characters" => operator.publishers_of_control_characters(CLIENTS_MAX),
+        "clients_throttled" => operator.throttled_clients(CLIENTS_MAX),
         "subscribers_stalled" => operator.stalled_clients(),
         _ => Vec::new(),
     }

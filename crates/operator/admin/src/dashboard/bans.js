@@ -19,7 +19,7 @@ import {
   select,
 } from './widgets.js';
 
-const KINDS = { client: 'Client id', user: 'User', address: 'Address' };
+const KINDS = { client: 'Client id', user: 'User', address: 'Address', fingerprint: 'Certificate fingerprint' };
 /// Units of a duration, in seconds.
 const UNITS = [
   [60, 'minutes'],

@@ -23,7 +23,8 @@ use axum::response::NoContent;
 use broker::auth::revoked_tokens::revoked_ms;
 use cluster::access::{ChangeError, refusal};
 use cluster::proto::{BanKind, ChangeAccess};
-use cluster::{Clock, Cluster, TenantKey};
+use cluster::protocol::CLIENT_KINDS;
+use cluster::{Clock, Cluster, Date, TenantKey};
 use tracing::{info, warn};
 
 pub(super) use bans::ban_view;
@@ -138,7 +139,19 @@ impl Lists {
     }
 
     async fn propose(&self, mut change: ChangeAccess) -> Result<(), AdminError> {
+        if self.cluster.protocol() < CLIENT_KINDS && needs_client_kinds(&change) {
+            let reason = "bans of certificates, and rules with share, replay, delay, retain or expired, need \
+                          version 0.8.0 on all nodes: finish the upgrade";
+            return Err(AdminError::Conflict(reason.to_owned()));
+        }
         change.request = rand::random();
+        let claims = change.users.iter_mut().flat_map(|user| &mut user.claims);
+        for since_ms in claims
+            .flat_map(|claim| &mut claim.added)
+            .flat_map(|added| &mut added.since_ms)
+        {
+            *since_ms = self.cluster.clock().time_of(Date::from_unix_ms(*since_ms));
+        }
         self.cluster
             .ops()
             .change_access(change)
@@ -151,6 +164,14 @@ impl Lists {
                 other => AdminError::Unavailable(other.to_string()),
             })
     }
+}
+
+/// Whether a change has parts that earlier protocols lack.
+fn needs_client_kinds(change: &ChangeAccess) -> bool {
+    let mut bans = change.bans.iter().chain(&change.lifted_bans);
+    let text = change.rules.as_ref().and_then(|rules| rules.text.as_deref());
+    bans.any(|ban| ban.kind() == BanKind::Fingerprint)
+        || text.is_some_and(|text| access::rules::Rules::parse(text).is_ok_and(|rules| rules.has_new_words()))
 }
 
 fn refuse_objections(objections: &[String]) -> Result<(), AdminError> {
@@ -200,21 +221,26 @@ async fn on_worker_for<T: Send + 'static>(
 }
 
 /// Fills a page with the entries that `select` accepts. It ends early after `SEARCHED_MAX` entries.
+/// The `parts` of an item count as further ones.
 fn page<'a, E, T>(
     entries: impl Iterator<Item = (&'a str, E)>,
     total: usize,
     query: &ListQuery,
     select: impl Fn(&str, E) -> Option<T>,
+    parts: impl Fn(&T) -> usize,
 ) -> ListPage<T> {
     let mut items = Vec::new();
     let mut last = "";
     let mut next = None;
-    for (searched, (key, entry)) in entries.enumerate() {
-        if searched == SEARCHED_MAX || items.len() == limit_of(query.limit) {
+    let mut searched = 0;
+    for (key, entry) in entries {
+        if searched >= SEARCHED_MAX || items.len() == limit_of(query.limit) {
             next = Some(last.to_owned());
             break;
         }
-        items.extend(select(key, entry));
+        let item = select(key, entry);
+        searched += 1 + item.as_ref().map_or(0, &parts);
+        items.extend(item);
         last = key;
     }
     ListPage { items, next, total }

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use api::{PastConnection, RefusalQuery, Story};
 use axum::extract::Path;
 use broker::operator::{Operator, STORY_CONNECTIONS};
+use cluster::RefusalKind;
 use cluster::{NodeId, proto};
 
 use super::clients::disconnect_view;
@@ -32,7 +33,13 @@ pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Pat
         dead_letters_of(&operator, &scope, &client),
         search_refusals(&scope, &this, search)
     );
-    let logins = refused?.items.into_iter().filter(|one| one.action == "connect");
+    let refused = refused?.items;
+    let throttled = refused
+        .iter()
+        .find(|one| one.kind == RefusalKind::Throttle.as_str());
+    let mut notes =
+        Vec::from_iter(throttled.map(|one| format!("{} s ago, it was {}.", one.ago_s, one.reason)));
+    let logins = refused.into_iter().filter(|one| one.action == "connect");
     let parts = stories.found;
     let since_ms = parts.iter().map(|(_, part)| part.since_ms).max().unwrap_or(0);
     let mut connections: Vec<_> = parts.into_iter().flat_map(|(_, part)| part.connections).collect();
@@ -48,7 +55,7 @@ pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Pat
         is_same
     });
     connections.truncate(STORY_CONNECTIONS);
-    let mut notes = names.silence_notes(stories.missing, "the connections that ended there");
+    notes.extend(names.silence_notes(stories.missing, "the connections that ended there"));
     if !is_complete {
         notes.push("There may be more dead letters: search those of each group by publisher.".to_owned());
     }

@@ -171,6 +171,12 @@ fn origin_of(path: &str, draft: &Draft) -> Origin {
             .or_else(|| named((rest, "")));
         return found.cloned().unwrap_or(Origin::Default);
     }
+    // One setting holds all kinds.
+    let path = if path.starts_with("limits.kinds.") {
+        "limits.kinds"
+    } else {
+        path
+    };
     let (section, key) = path.rsplit_once('.').unwrap_or((path, ""));
     let key = key.split('[').next().unwrap_or(key);
     let origin = match section.split_once('[') {

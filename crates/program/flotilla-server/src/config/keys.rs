@@ -135,6 +135,9 @@ pub(super) fn unsuitable(key: &Key, value: &str) -> String {
         Form::Duration => ", such as \"30s\" or \"1h30m\"",
         Form::Size => ", such as \"64KiB\" or \"1MiB\"",
         Form::Address => ", such as \"127.0.0.1:1883\" or \"[::1]:1883\"",
+        Form::Kinds => {
+            ", each with the lists `groups` and `listeners`, and only the limits that the reference names"
+        }
         _ => "",
     };
     let bounds = key

@@ -68,6 +68,8 @@ pub struct CertificateNames<'a> {
     email: &'a [String],
     uri: &'a [String],
     fingerprint: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    expired: bool,
 }
 
 impl<'a> From<&'a Certificate> for CertificateNames<'a> {
@@ -78,6 +80,7 @@ impl<'a> From<&'a Certificate> for CertificateNames<'a> {
             email: &certificate.emails,
             uri: &certificate.uris,
             fingerprint: certificate.fingerprint.as_deref(),
+            expired: certificate.is_expired,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Conditions of access rules.
 
+use super::lookup::{Lookup, Place};
 use crate::{Cidr, Principal};
 
 /// Keys of conditions, except `claim.NAME`.
@@ -17,7 +18,7 @@ const KEYS: [&str; 10] = [
 ];
 
 /// Conditions without a value.
-pub(super) const WORDS: [&str; 2] = ["anonymous", "no-tenant"];
+pub(super) const WORDS: [&str; 3] = ["anonymous", "no-tenant", "expired"];
 
 /// A property that a client must have for a rule to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub(super) enum Condition {
     Email(String),
     Uri(String),
     Fingerprint(String),
+    /// A certificate that the listener has accepted after its end.
+    Expired,
 }
 
 impl Condition {
@@ -62,15 +65,30 @@ impl Condition {
             Self::NoTenant => principal.tenant.is_none(),
             Self::Group(group) => groups.contains(&group.as_str()),
             Self::Address(block) => block.contains(principal.address),
-            Self::Claim { name, value } => list(principal.claims.get(name), value),
+            Self::Claim { name, value } => match principal.stored_claim(name) {
+                Some(stored) => stored.since_ms(value).is_some(),
+                None => list(principal.claims.get(name), value),
+            },
             Self::CommonName(name) => list(certificate.map(|found| &found.common_names), name),
             Self::Dns(name) => list(certificate.map(|found| &found.dns_names), name),
             Self::Email(name) => list(certificate.map(|found| &found.emails), name),
             Self::Uri(name) => list(certificate.map(|found| &found.uris), name),
+            Self::Expired => certificate.is_some_and(|found| found.is_expired),
             Self::Fingerprint(name) => {
                 certificate.is_some_and(|found| found.fingerprint.as_ref() == Some(name))
             }
         }
+    }
+
+    /// The lookup that replaces a condition about a stored claim, whose values may change.
+    pub(super) fn lookup(&self, principal: &Principal) -> Option<Lookup> {
+        let Self::Claim { name, value } = self else {
+            return None;
+        };
+        Some(Lookup {
+            claim: principal.stored_claim(name)?.clone(),
+            place: Place::Condition(value.clone()),
+        })
     }
 
     /// Whether the condition held for a client that has disconnected, of which only user, tenant
@@ -112,15 +130,16 @@ impl Condition {
         WORDS.contains(&text) || key.is_some_and(|key| KEYS.contains(&key) || key.starts_with("claim."))
     }
 
-    /// Parses `key=value`, `anonymous` or `no-tenant`.
+    /// Parses `key=value`, or one of `WORDS`.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         match text {
             "anonymous" => return Ok(Self::Anonymous),
             "no-tenant" => return Ok(Self::NoTenant),
+            "expired" => return Ok(Self::Expired),
             _ => {}
         }
         let (key, value) = text.split_once('=').ok_or_else(|| {
-            format!("`{text}` is not a condition: write `key=value`, `anonymous` or `no-tenant`")
+            format!("`{text}` is not a condition: write `key=value`, `anonymous`, `no-tenant` or `expired`")
         })?;
         if value.is_empty() {
             return Err(format!("`{key}=` has no value"));
@@ -149,7 +168,7 @@ impl Condition {
             _ => {
                 return Err(format!(
                     "`{key}` is not a condition: use user, client, tenant, group, address, claim.NAME, cn, dns, email, uri, \
-                     fingerprint, anonymous or no-tenant"
+                     fingerprint, anonymous, no-tenant or expired"
                 ));
             }
         })

@@ -121,7 +121,7 @@ fn replaces(rule: &Rule, denial: &Rule) -> bool {
 fn holds_back(denial: &Rule, later: &Rule) -> bool {
     let excludes = |one: &Condition| later.conditions.iter().any(|other| one.excludes(other));
     later.effect == Effect::Allow
-        && (denial.action == later.action || [denial.action, later.action].contains(&Action::Both))
+        && (denial.action.includes(later.action) || later.action.includes(denial.action))
         && !denial.conditions.iter().any(excludes)
         && reach(denial)
             .zip(reach(later))
@@ -130,6 +130,9 @@ fn holds_back(denial: &Rule, later: &Rule) -> bool {
 
 /// Whether something that `denial` may deny is allowed behind the end of its list.
 fn holds_back_beyond(denial: &Rule, next: Option<&Rules>) -> bool {
+    if matches!(denial.action, Action::Use(_)) {
+        return true;
+    }
     let denies_bridges = denial.action != Action::Subscribe
         && reach(denial).is_none_or(|topics| overlaps(&topics, BRIDGE_STATES));
     denies_bridges || next.is_some_and(|next| next.rules.iter().any(|later| holds_back(denial, later)))
@@ -181,6 +184,8 @@ mod tests {
             ),
             ("deny all $SYS/#", "", vec![1]),
             ("deny all f/x", "", vec![1]),
+            ("deny share a/#", "", vec![1]),
+            ("deny share a/#", "allow all a/#; deny share #", vec![]),
             (
                 "deny all a/b; allow all a/#",
                 "deny all a/+; allow all a/#",

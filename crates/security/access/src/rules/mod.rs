@@ -6,6 +6,7 @@ mod condition;
 mod coverage;
 mod denials;
 mod difference;
+mod lookup;
 mod mosquitto;
 mod parse;
 mod permissions;
@@ -44,6 +45,27 @@ enum Action {
     Publish,
     Subscribe,
     Both,
+    Use(Feature),
+}
+
+/// A way to use a topic that rules can deny to a client that has access to the topic. It is allowed
+/// unless the first matching rule for this feature denies it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Feature {
+    /// Joining a shared subscription.
+    Share,
+    /// Reading a stream.
+    Replay,
+    /// Setting a timer.
+    Delay,
+    /// Setting or deleting a retained message.
+    Retain,
+}
+
+impl Action {
+    fn includes(self, other: Self) -> bool {
+        self == other || (self == Self::Both && matches!(other, Self::Publish | Self::Subscribe))
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -72,7 +94,7 @@ pub struct Rules {
 impl Rules {
     /// Parses a rules file.
     ///
-    /// Each line is a rule: `allow` or `deny`; `publish`, `subscribe` or `all`; a topic filter, in
+    /// Each line is a rule: `allow` or `deny`; an action, such as `publish`; a topic filter, in
     /// quotes if it contains blanks; and any conditions, such as `user=anna` or
     /// `address=10.0.0.0/8`. All conditions must hold. Commas separate alternatives, as in
     /// `user=anna,dora`. The line `group NAME MEMBER...` adds users to a group. Lines that begin
@@ -98,6 +120,14 @@ impl Rules {
         self.rules.len()
     }
 
+    /// Whether any rule has a feature or the condition `expired`, which version 0.7.0 cannot read.
+    pub fn has_new_words(&self) -> bool {
+        let is_new = |rule: &Rule| {
+            matches!(rule.action, Action::Use(_)) || rule.conditions.contains(&Condition::Expired)
+        };
+        self.rules.iter().any(is_new)
+    }
+
     /// Whether there are no rules, so that everything is denied.
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
@@ -116,7 +146,7 @@ impl Rules {
         let groups = self.groups(principal);
         for rule in self
             .about(principal)
-            .filter(|rule| rule.action != Action::Subscribe)
+            .filter(|rule| rule.action.includes(Action::Publish))
         {
             let held: Vec<_> = rule
                 .conditions
@@ -145,11 +175,10 @@ impl Rules {
         let groups = self.groups(principal);
         let mut permissions = Permissions::default();
         for rule in self.about(principal) {
-            if rule
-                .conditions
-                .iter()
-                .all(|condition| condition.holds(principal, &groups))
-            {
+            let may_hold = |condition: &Condition| {
+                condition.lookup(principal).is_some() || condition.holds(principal, &groups)
+            };
+            if rule.conditions.iter().all(may_hold) {
                 permissions.add(rule, principal);
             }
         }

@@ -3,7 +3,7 @@
 use super::condition::{Condition, WORDS};
 use super::template::{Style, Template};
 use super::words::{Word, words};
-use super::{Action, Effect, RULES_MAX, Rule, Rules};
+use super::{Action, Effect, Feature, RULES_MAX, Rule, Rules};
 use crate::LineError;
 
 pub(super) fn parse(text: &str) -> Result<Rules, Vec<LineError>> {
@@ -203,8 +203,12 @@ fn read_action(word: &str) -> Result<Action, String> {
         "publish" => Ok(Action::Publish),
         "subscribe" => Ok(Action::Subscribe),
         "all" => Ok(Action::Both),
+        "share" => Ok(Action::Use(Feature::Share)),
+        "replay" => Ok(Action::Use(Feature::Replay)),
+        "delay" => Ok(Action::Use(Feature::Delay)),
+        "retain" => Ok(Action::Use(Feature::Retain)),
         _ => Err(format!(
-            "unknown action `{word}`: expected publish, subscribe or all"
+            "unknown action `{word}`: expected publish, subscribe, all, share, replay, delay or retain"
         )),
     }
 }

@@ -6,7 +6,8 @@ use mqtt_topic::{TopicFilter, TopicName};
 
 use super::condition::Condition;
 use super::coverage::{Coverage, allows_part};
-use super::{Action, Effect, Rule};
+use super::lookup::Lookups;
+use super::{Action, Effect, Feature, Rule};
 use crate::Principal;
 
 /// A set of combinations of QoS and retain flag, one bit for each.
@@ -31,6 +32,8 @@ pub(super) struct Filled {
     /// Whether the rule applies only to a subscription of this very filter.
     is_literal: bool,
     pub(super) filter: TopicFilter,
+    /// The values that the client needs beside a match of the filter.
+    pub(super) lookups: Lookups,
 }
 
 /// The decision of the access rules.
@@ -65,6 +68,7 @@ enum Fallback {
 pub struct Permissions {
     pub(super) publish: Vec<Filled>,
     pub(super) subscribe: Vec<Filled>,
+    features: Vec<(Feature, Filled)>,
     fallback: Fallback,
     /// The login service decides on what no rule matches.
     asks_to_publish: bool,
@@ -88,6 +92,29 @@ impl Permissions {
             .any(|rule| rule.effect == Effect::Deny)
     }
 
+    /// Whether decisions depend on the values of a claim, which may change at any time.
+    pub fn has_lookups(&self) -> bool {
+        let features = self.features.iter().map(|(_, rule)| rule);
+        let mut rules = self.publish.iter().chain(&self.subscribe).chain(features);
+        rules.any(|rule| !rule.lookups.is_empty())
+    }
+
+    /// Whether publishing to a topic is denied, and a rule for it depends on the values of a claim.
+    pub fn lacks_value(&self, topic: &TopicName) -> bool {
+        let depends = |rule: &Filled| !rule.lookups.is_empty() && rule.filter.matches(topic);
+        self.publish.iter().any(depends) && !self.may_publish(topic)
+    }
+
+    /// Whether a rule for a filter depends on the values of a claim, and no other denial precedes it.
+    pub fn depends_on_values(&self, filter: &TopicFilter) -> bool {
+        let mut rules = self
+            .subscribe
+            .iter()
+            .filter(|rule| overlaps(rule.filter.as_str(), filter.as_str()));
+        let first = rules.find(|rule| rule.effect == Effect::Deny || !rule.lookups.is_empty());
+        first.is_some_and(|rule| !rule.lookups.is_empty())
+    }
+
     /// Whether this `acl` decides on all topics by itself.
     pub fn is_final(&self) -> bool {
         !matches!(self.fallback, Fallback::BrokerRules(_))
@@ -107,16 +134,23 @@ impl Permissions {
         for rule in cluster.publish.iter_mut().chain(&mut cluster.subscribe) {
             rule.in_cluster = true;
         }
+        for (_, rule) in &mut cluster.features {
+            rule.in_cluster = true;
+        }
+        cluster.features.extend(file.features);
         cluster.publish.extend(file.publish);
         cluster.subscribe.extend(file.subscribe);
         cluster
     }
 
     /// The permissions by this `acl`, followed by those of the broker's rules. The rules up to a
-    /// denial for `no-tenant` come first.
+    /// denial for `no-tenant` come first. Those for features apply to all but superusers.
     pub fn followed_by(&self, mut by_rules: Option<Self>) -> Self {
         let mut all = self.clone();
         if let Some(rules) = &mut by_rules {
+            if *self != Self::unrestricted() {
+                all.features = std::mem::take(&mut rules.features);
+            }
             for (rules, all) in [
                 (&mut rules.publish, &mut all.publish),
                 (&mut rules.subscribe, &mut all.subscribe),
@@ -158,7 +192,7 @@ impl Permissions {
     /// The state topic of mosquitto bridges is allowed without a rule, because bridges use it for
     /// their will by default. A rule can deny it.
     fn publish_in(&self, modes: Modes, preferred: Effect, topic: &TopicName) -> Verdict {
-        let rules = self.publish.iter().filter(|rule| rule.filter.matches(topic));
+        let rules = self.publish.iter().filter(|rule| rule.matches(topic));
         let verdict = self
             .decide(rules, modes, preferred)
             .or_service(self.asks_to_publish);
@@ -175,9 +209,22 @@ impl Permissions {
 
     /// Whether the client may receive messages of a topic, with the deciding rule.
     pub fn receive(&self, topic: &TopicName) -> Verdict {
-        // Denying the very filter `#` leaves its topics to other subscriptions.
-        let applies =
-            |rule: &&Filled| rule.filter.matches(topic) && !(rule.is_literal && rule.effect == Effect::Deny);
+        self.receive_from(topic, u64::MAX)
+    }
+
+    /// Like `receive`, for a message that a stream has stored at a time of the cluster. A value of a
+    /// claim allows nothing from before it was given.
+    pub fn receive_from(&self, topic: &TopicName, stored_at_ms: u64) -> Verdict {
+        let had_values = |rule: &Filled| {
+            rule.lookups
+                .since_ms(topic.as_str())
+                .is_some_and(|ms| ms <= stored_at_ms)
+        };
+        let applies = |rule: &&Filled| match rule.effect {
+            // Denying the very filter `#` leaves its topics to other subscriptions.
+            Effect::Deny => !rule.is_literal && rule.matches(topic),
+            Effect::Allow => rule.filter.matches(topic) && had_values(rule),
+        };
         self.decide(self.subscribe.iter().filter(applies), ALL_MODES, Effect::Allow)
             .or_service(self.asks_to_subscribe)
     }
@@ -197,11 +244,7 @@ impl Permissions {
     }
 
     fn subscribe_in(&self, modes: Modes, preferred: Effect, filter: &TopicFilter) -> Verdict {
-        let applies = |rule: &&Filled| match rule.effect {
-            _ if rule.is_literal => rule.filter == *filter,
-            Effect::Deny => overlaps(rule.filter.as_str(), filter.as_str()),
-            Effect::Allow => rule.filter.covers(filter),
-        };
+        let applies = |rule: &&Filled| rule.decides_on(filter);
         self.decide(self.subscribe.iter().filter(applies), modes, preferred)
             .or_service(self.asks_to_subscribe)
     }
@@ -243,6 +286,34 @@ impl Permissions {
         }
     }
 
+    /// The decision of the rule that denies retaining or delaying this message, if any.
+    pub fn denial_to_store(&self, topic: &TopicName, retain: bool, is_timer: bool) -> Option<Verdict> {
+        let used = [(Feature::Retain, retain), (Feature::Delay, is_timer)];
+        self.denial(used, |rule| rule.matches(topic))
+    }
+
+    /// The decision of the rule that denies sharing or replaying a part of this filter, if any.
+    pub fn denial_to_read(
+        &self,
+        filter: &TopicFilter,
+        is_shared: bool,
+        reads_stream: bool,
+    ) -> Option<Verdict> {
+        let used = [(Feature::Share, is_shared), (Feature::Replay, reads_stream)];
+        self.denial(used, |rule| rule.decides_on(filter))
+    }
+
+    fn denial(&self, used: [(Feature, bool); 2], applies: impl Fn(&Filled) -> bool) -> Option<Verdict> {
+        let first_rule = |feature| {
+            self.features
+                .iter()
+                .find(|(own, rule)| *own == feature && applies(rule))
+        };
+        let used = used.into_iter().filter(|(_, is_used)| *is_used);
+        let mut verdicts = used.filter_map(|(feature, _)| Some(Verdict::of(&first_rule(feature)?.1)));
+        verdicts.find(|verdict| !verdict.is_allowed)
+    }
+
     /// Each mode is decided by the first rule that applies to it. If the decisions differ, the one
     /// with the preferred effect is returned.
     fn decide<'a>(
@@ -265,23 +336,41 @@ impl Permissions {
     }
 
     pub(super) fn add(&mut self, rule: &Rule, principal: &Principal) {
-        for filter in rule.topics.fill_each(principal, rule.effect) {
+        for (filter, of_levels) in rule.topics.fill_each(principal, rule.effect) {
+            let of_conditions = rule
+                .conditions
+                .iter()
+                .filter_map(|condition| condition.lookup(principal));
             // An `acl` for one tenant's topics must not open all tenants if its token names none.
             let filled = Filled {
                 precedes_acl: rule.effect == Effect::Deny && rule.conditions.contains(&Condition::NoTenant),
+                lookups: Lookups(of_levels.0.into_iter().chain(of_conditions).collect()),
                 ..Filled::new(rule.effect, rule.line, filter)
             };
-            if rule.action != Action::Subscribe {
-                self.publish.push(filled.clone());
-            }
-            if rule.action != Action::Publish {
-                self.subscribe.push(filled);
+            match rule.action {
+                Action::Publish => self.publish.push(filled),
+                Action::Subscribe => self.subscribe.push(filled),
+                Action::Use(feature) => self.features.push((feature, filled)),
+                Action::Both => {
+                    self.publish.push(filled.clone());
+                    self.subscribe.push(filled);
+                }
             }
         }
     }
 }
 
 impl Filled {
+    fn decides_on(&self, filter: &TopicFilter) -> bool {
+        match self.effect {
+            _ if self.is_literal => self.filter == *filter,
+            Effect::Deny => {
+                overlaps(self.filter.as_str(), filter.as_str()) && self.lookups.match_part(filter.as_str())
+            }
+            Effect::Allow => self.filter.covers(filter) && self.lookups.match_all(filter.as_str()),
+        }
+    }
+
     fn new(effect: Effect, line: u32, filter: TopicFilter) -> Self {
         Self {
             effect,
@@ -292,7 +381,12 @@ impl Filled {
             modes: ALL_MODES,
             is_literal: false,
             filter,
+            lookups: Lookups::default(),
         }
+    }
+
+    fn matches(&self, topic: &TopicName) -> bool {
+        self.filter.matches(topic) && self.lookups.match_all(topic.as_str())
     }
 }
 

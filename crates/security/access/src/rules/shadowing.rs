@@ -12,8 +12,11 @@ impl Rules {
     pub fn shadowed_by(&self, line: u32) -> Option<u32> {
         let mut deciding = Vec::new();
         for rule in self.rules.iter().filter(|rule| rule.line == line) {
-            let actions = [Action::Publish, Action::Subscribe];
-            for action in actions.into_iter().filter(|action| has_action(rule, *action)) {
+            let actions = match rule.action {
+                Action::Both => vec![Action::Publish, Action::Subscribe],
+                single => vec![single],
+            };
+            for action in actions {
                 let mut before = self.rules.iter().take_while(|earlier| earlier.line < line);
                 let first = before.find(|earlier| covers(earlier, rule, action))?;
                 deciding.push(first.line);
@@ -26,13 +29,9 @@ impl Rules {
 /// Whether `wide` applies to an action for all topics and clients of `rule`.
 pub(super) fn covers(wide: &Rule, rule: &Rule, action: Action) -> bool {
     let filters = || comparable(&wide.topics).zip(comparable(&rule.topics));
-    has_action(wide, action)
+    wide.action.includes(action)
         && wide.conditions.iter().all(|condition| implies(rule, condition))
         && filters().is_some_and(|(wide, topics)| wide.covers(&topics))
-}
-
-fn has_action(rule: &Rule, action: Action) -> bool {
-    rule.action == action || rule.action == Action::Both
 }
 
 /// Whether every client that a rule applies to meets a condition.
@@ -81,6 +80,8 @@ mod tests {
             ("allow all #\ndeny all ${user}/a", Some(1)),
             ("allow all d/${user}/#\ndeny all d/%u/safe", Some(1)),
             ("allow all d/+\nallow all d/${claim.a/b}", Some(1)),
+            ("deny share #\nallow share a", Some(1)),
+            ("allow all #\ndeny share #", None),
             ("deny all safe\nallow all #", None),
             ("allow all #\ndeny all $SYS/#", None),
             ("allow publish #\ndeny all a", None),

@@ -76,12 +76,15 @@ fn config_of(config: &Config, listener: &Listener) -> Option<Config> {
     let Listener {
         auth_order,
         password_file,
+        certificate_client_id,
         ..
     } = listener;
-    if auth_order.is_empty() && password_file.is_none() && !listener.has_own_rules() {
+    let has_own_login = !auth_order.is_empty() || password_file.is_some() || certificate_client_id.is_some();
+    if !has_own_login && !listener.has_own_rules() {
         return None;
     }
     let mut own = config.clone();
+    own.auth.certificate_client_id = config.certificate_client_id(&listener.name);
     if !auth_order.is_empty() {
         own.auth.order.clone_from(auth_order);
     }

@@ -316,7 +316,7 @@ impl Authenticator for Gate {
 
     fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
         let policy = self.inner.policy.load();
-        let principal = self.inner.with_stored_groups(principal);
+        let principal = self.inner.with_stored_attributes(principal);
         let by_file = policy.rules.as_ref().map(|rules| rules.permissions(&principal));
         let by_rules = match stored {
             Some(stored) if self.inner.scope.rules => Some(Permissions::joined(
@@ -355,7 +355,7 @@ impl Authenticator for Gate {
     }
 
     fn groups(&self, principal: &Principal) -> Vec<String> {
-        let principal = self.inner.with_stored_groups(principal);
+        let principal = self.inner.with_stored_attributes(principal);
         let mut groups = principal.groups.clone();
         for rules in self
             .inner
@@ -377,7 +377,7 @@ impl Authenticator for Gate {
             return true;
         }
         let policy = self.inner.policy.load();
-        let principal = self.inner.with_stored_groups(principal);
+        let principal = self.inner.with_stored_attributes(principal);
         match (self.inner.stored_rules().as_deref(), policy.rules.as_deref()) {
             (Some(stored), Some(file)) => stored
                 .might_allow(&principal, topic)
@@ -449,8 +449,12 @@ impl GateState {
         let principal = &accepted.principal;
         let rule = ClientIdRule::from(self.auth.client_ids);
         let is_known = |name: &str| self.is_user(name);
-        let is_permitted = match self.auth.client_id_by(principal.certificate.as_deref()) {
-            Some(name) => name == Some(&principal.client_id),
+        let is_permitted = match self
+            .auth
+            .certificate_client_id
+            .zip(principal.certificate.as_deref())
+        {
+            Some((source, certificate)) => certificate.name(source.into()) == Some(&principal.client_id),
             None => rule.permits(principal.user.as_deref(), &principal.client_id, is_known),
         };
         if is_permitted {

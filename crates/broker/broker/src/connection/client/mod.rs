@@ -15,7 +15,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use cluster::fault;
 use cluster::proto::{DisconnectReason, LastDisconnect};
-use config::ControlCharacters;
+use config::{ControlCharacters, Limits};
 use mqtt_codec::{PacketCounts, ProtocolVersion, ReasonCode, WriteQueue};
 use mqtt_session::{Delivery, DisallowedText, Session};
 use tokio::time::Instant;
@@ -108,6 +108,10 @@ impl Client {
             ControlCharacters::Refuse => DisallowedText::Withhold,
         };
         self.session.treat_disallowed_text(treatment);
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.node.limits_of(&self.access.login.principal)
     }
 
     /// The client id, in the cluster's view.

@@ -29,6 +29,8 @@ pub(crate) enum Failure {
     /// A shard has refused the message.
     Rejected(Decision),
     NotStored(Limited),
+    /// A rate limit delays the client's messages.
+    Throttled(Limited),
     InvalidTimer(&'static str),
     /// A repeated message has only a topic alias of an earlier connection.
     UnknownAlias,
@@ -60,12 +62,18 @@ impl Failure {
             ),
             Self::QueuesFull => Cause::queues_full(),
             Self::Withheld => Cause::limited(Limited::FairShare),
+            Self::Rejected(Decision::NoRoomForKey(limited)) => Cause::limited(limited),
+            Self::Rejected(Decision::BadKey(problem)) => Cause::new(
+                Kind::Protocol,
+                problem.as_str(),
+                "give each message a key of its own",
+            ),
             Self::Rejected(_) => Cause::new(
                 Kind::Limit,
                 "a shard has refused the message",
                 "publish smaller messages, or let fewer streams and groups store them",
             ),
-            Self::NotStored(limited) => Cause::limited(limited),
+            Self::NotStored(limited) | Self::Throttled(limited) => Cause::limited(limited),
             Self::OversizedDelivery => Cause::new(
                 Kind::Oversized,
                 "a message is larger than the client's Maximum Packet Size",
@@ -129,6 +137,22 @@ impl Client {
         if let Some(tenant) = &self.access.tenant {
             tenant.count(&self.node.audit.tenants).refused();
         }
+        self.record_or_count(failure, topic);
+    }
+
+    /// Records the start of a pause by a rate limit.
+    #[cold]
+    pub(crate) fn record_throttled(&mut self, limited: Limited) {
+        self.node.metrics.limited(limited);
+        // A shortage of memory is not this client's fault, and has its own alarm.
+        if limited != Limited::Overload {
+            self.node.metrics.throttled.note(self.id());
+            self.record_or_count(Failure::Throttled(limited), "");
+        }
+    }
+
+    /// Records the first occurrence in an interval, and counts the others.
+    fn record_or_count(&mut self, failure: Failure, topic: &str) {
         let repeats = self.repeats.get_or_insert_with(|| Repeats::new(self.steady));
         if let Some(topic) = repeats.count(failure, topic) {
             self.node
@@ -164,7 +188,8 @@ impl Client {
     fn message_refusal(&self, failure: Failure, topic: &str) -> Refused {
         let (action, reason_code) = match failure {
             Failure::ReservedTopic => ("publish", Some(ReasonCode::NotAuthorized)),
-            Failure::Withheld => ("publish", None),
+            Failure::Throttled(Limited::DeliveredMessages | Limited::DeliveredBytes) => ("deliver", None),
+            Failure::Withheld | Failure::Throttled(_) => ("publish", None),
             // Older clients get a normal acknowledgement.
             Failure::QueuesFull if !self.is_v5() => ("publish", None),
             Failure::QueuesFull | Failure::NotStored(_) => ("publish", Some(ReasonCode::QuotaExceeded)),

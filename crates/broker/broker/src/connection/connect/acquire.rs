@@ -558,6 +558,10 @@ impl<S: Stream> PendingConnection<'_, S> {
         } = connect;
         let cluster = &self.node.cluster;
         let queues = &self.live.session;
+        let expiry_max = self
+            .node
+            .limits_of(&access.login.principal)
+            .session_expiry_max_s();
 
         proto::Connect {
             client: client.to_string(),
@@ -565,7 +569,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             incarnation: cluster.incarnation().0,
             clean_start: handshake.clean_start,
             session_expiry_s: handshake.session_expiry_interval,
-            is_expiry_capped: handshake.session_expiry_interval >= queues.session_expiry_max,
+            is_expiry_capped: handshake.session_expiry_interval >= expiry_max,
             will: connect.will.as_ref().map(|will| will.stored.clone()),
             user: access.user().unwrap_or_default().to_owned(),
             queue_messages_max: queues.queue_messages_max as u64,

@@ -67,8 +67,7 @@ async fn is_removed(node: &Node, user: &str) -> bool {
 fn is_named_by_certificate(config: &Config, access: &ClientAccess) -> bool {
     let principal = &access.login.principal;
     let source = config
-        .auth
-        .certificate_client_id
+        .certificate_client_id(principal.listener.as_deref().unwrap_or_default())
         .unwrap_or(config.auth.certificate_user);
     let certificate = principal.certificate.as_ref();
     certificate.is_some_and(|certificate| certificate.name(source.into()) == Some(&principal.client_id))

@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use access::rules::Verdict;
 use admission::Priority;
 use cluster::{fault, proto};
 use config::DeniedWill;
@@ -64,12 +65,24 @@ async fn check(
     let version = handshake.version;
     let refuse = |code, detail| Refusal::new(Rejected::Will, version, code, detail);
     let mut will = will.clone();
-    let timer = node
+    let mut timer = node
         .take_timer(client, &mut will.publication)
         .map_err(|reason| refuse(ReasonCode::TopicNameInvalid, reason))?;
     let own = OwnWill::new(node, &will);
-    if !authorize(node, origin, &own, access, version).await? {
+    let denial = access.denial_to_store(&own.topic, will.retain, timer.is_some());
+    if !authorize(node, origin, &own, denial, access, version).await? {
         return Ok(None);
+    }
+    let author = author::of_message(
+        &access.login.principal,
+        will.publication.topic(),
+        will.qos,
+        will.retain,
+    );
+    if let Some(timer) = &mut timer
+        && author::has_stored_claims(&node.cluster, access.user())
+    {
+        timer.author = Some(author.clone());
     }
     if let Some(tenant) = &access.tenant {
         let entered = tenant.enter(will.publication, node.topic_bounds(), &mut None);
@@ -109,7 +122,7 @@ async fn check(
         delay_s: will.delay_interval.min(node.live().session.will_delay_max),
         message_expiry_s: message.publication.message_expiry_interval().unwrap_or(0),
         // The author is stored even without rules: one may be added before the will is due.
-        author: author::of_will(&will, access).map(Box::new),
+        author: Some(author),
     };
     Ok(Some(Box::new(CheckedWill {
         own,
@@ -171,14 +184,18 @@ async fn authorize(
     node: &Arc<Node>,
     origin: &Origin,
     will: &OwnWill,
+    denial: Option<Verdict>,
     access: &ClientAccess,
     version: ProtocolVersion,
 ) -> Result<bool, Refusal> {
-    let is_allowed = will.is_allowed(node, access, origin, Priority::New).await;
-    if is_allowed.ok_or_else(|| Refusal::undecided(version))? {
-        return Ok(true);
+    if denial.is_none() {
+        let is_allowed = will.is_allowed(node, access, origin, Priority::New).await;
+        if is_allowed.ok_or_else(|| Refusal::undecided(version))? {
+            return Ok(true);
+        }
     }
-    node.audit.denied(access, Denied::Will, will.topic.as_str());
+    node.audit
+        .denied_by(denial, access, Denied::Will, will.topic.as_str());
     if node.config.auth.denied_will == DeniedWill::Drop {
         return Ok(false);
     }

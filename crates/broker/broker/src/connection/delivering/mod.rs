@@ -30,7 +30,6 @@ use mqtt_session::{Delivery, DeliveryOutcome};
 
 use crate::auth::client_access::Denied;
 use crate::limits::queue_memory::QueueReservation;
-use crate::node::Node;
 use crate::observe::drops::Loss;
 use crate::routing::mailbox::BUFFER_OVERHEAD;
 
@@ -97,18 +96,18 @@ struct Work {
 }
 
 /// Messages and bytes that a client is sent in a second; 0 means no limit.
-fn deliver_rates(node: &Node) -> (u64, u64) {
-    let limits = &node.live().limits;
+fn deliver_rates(client: &Client) -> (f64, f64) {
+    let limits = client.limits();
     (
-        limits.deliver_messages_per_second_max.into(),
-        limits.deliver_bytes_per_second_max.get(),
+        limits.deliver_messages_per_second_max.0,
+        limits.deliver_bytes_per_second_max.get() as f64,
     )
 }
 
 impl Delivering {
     /// `debt` is the part of its rate limits that the client's previous connection has used up.
     pub(super) fn new(client: &Client, debt: [u64; 2]) -> Self {
-        let (messages, bytes) = deliver_rates(&client.node);
+        let (messages, bytes) = deliver_rates(client);
         let mut limiter = DeliveryLimiter::new(messages, bytes);
         if let Some(limiter) = &mut limiter {
             limiter.restore_debt(debt);
@@ -140,7 +139,7 @@ impl Delivering {
     }
 
     pub(super) fn reload_limits(&mut self, client: &Client) {
-        let (messages, bytes) = deliver_rates(&client.node);
+        let (messages, bytes) = deliver_rates(client);
         DeliveryLimiter::change(&mut self.limiter, messages, bytes, client.steady);
     }
 
@@ -341,7 +340,7 @@ impl Delivering {
                 if let Some(limiter) = &mut self.limiter
                     && let Some(limited) = limiter.charge(size, client.steady)
                 {
-                    metrics.limited(limited);
+                    client.record_throttled(limited);
                 }
             }
             DeliveryOutcome::Queued => {}

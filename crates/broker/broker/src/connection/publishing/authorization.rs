@@ -7,17 +7,22 @@
 
 use std::sync::Arc;
 
+use access::rules::Verdict;
 use admission::Priority;
+use cluster::proto::Timer;
 use config::DenyAction;
 use mqtt_codec::ProtocolVersion;
 
 use super::answers::{acknowledge, fail, refuse};
-use super::{PendingPublish, Publishing};
+use super::{PendingPublish, Publishing, keyed};
+use crate::auth::author;
 use crate::auth::client_access::Denied;
 use crate::auth::question::{Question, TopicAnswer};
 use crate::connection::client::Failure;
 use crate::connection::{Answer, Client, End, Operation, asking};
 use crate::limits::decision::{Decision, Fault};
+use crate::node::idempotency::KEY_PROPERTY;
+use crate::routing::mailbox::LiveMessage;
 
 /// A PUBLISH with the answer of the login service.
 pub(crate) struct AskedPublish {
@@ -36,12 +41,15 @@ impl Publishing {
         operation: &mut Operation,
         mut publish: PendingPublish,
     ) -> Result<(), End> {
+        if publish.message.publication.has_user_property(KEY_PROPERTY) {
+            publish.key = keyed::key_of(client, &publish.message);
+        }
         match client
             .node
             .take_timer(client.id(), &mut publish.message.publication)
         {
             Ok(None) => {}
-            Ok(timer) => publish.message.timer = timer,
+            Ok(Some(timer)) => set_timer(client, &mut publish.message, timer),
             Err(reason) => return refuse_timer(client, &publish, reason),
         }
         let topic = publish.message.publication.topic();
@@ -49,6 +57,9 @@ impl Publishing {
             client.record_message(Failure::ReservedTopic, topic.as_str());
             acknowledge(client, publish.packet_id, Decision::NotAuthorized);
             return Ok(());
+        }
+        if publish.message.has_owner() && denial_to_store(client, &publish).is_some() {
+            return deny(client, &publish);
         }
         if client.access.grants.is_some() {
             renew_permission(client, &publish);
@@ -127,6 +138,15 @@ fn question(client: &Client, publish: &PendingPublish, priority: Priority) -> Qu
     )
 }
 
+fn denial_to_store(client: &Client, publish: &PendingPublish) -> Option<Verdict> {
+    let message = &publish.message;
+    client.access.denial_to_store(
+        message.publication.topic(),
+        message.retain,
+        message.timer.is_some(),
+    )
+}
+
 /// Whether the client would take a denied message for delivered.
 fn denies_silently(client: &Client, publish: &PendingPublish) -> bool {
     publish.packet_id.is_some()
@@ -165,6 +185,21 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: PendingPublish) 
     operation.hold_message(has_own_answer);
 }
 
+/// Gives a message its timer, with an author if a removed value may have to stop it.
+#[cold]
+fn set_timer(client: &Client, message: &mut LiveMessage, mut timer: Box<Timer>) {
+    if author::has_stored_claims(&client.node.cluster, client.access.user()) {
+        let principal = &client.access.login.principal;
+        timer.author = Some(author::of_message(
+            principal,
+            message.publication.topic(),
+            message.qos,
+            message.retain,
+        ));
+    }
+    message.timer = Some(timer);
+}
+
 #[cold]
 fn refuse_timer(client: &mut Client, publish: &PendingPublish, reason: &'static str) -> Result<(), End> {
     client.record_message(
@@ -177,7 +212,11 @@ fn refuse_timer(client: &mut Client, publish: &PendingPublish, reason: &'static 
 #[cold]
 fn deny(client: &mut Client, publish: &PendingPublish) -> Result<(), End> {
     let topic = publish.message.publication.topic().as_str();
-    client.node.audit.denied(&client.access, Denied::Publish, topic);
+    let denial = denial_to_store(client, publish);
+    client
+        .node
+        .audit
+        .denied_by(denial, &client.access, Denied::Publish, topic);
     if client.node.config.auth.deny_action == DenyAction::Disconnect {
         return Err(End::Denied);
     }

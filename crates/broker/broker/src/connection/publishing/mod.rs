@@ -9,6 +9,7 @@
 
 mod answers;
 mod authorization;
+mod keyed;
 mod order;
 mod patience;
 mod pending;
@@ -31,6 +32,7 @@ use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
 use crate::node::entrance::{Attempt, Candidate, Source};
+use crate::node::idempotency::KeyUse;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{login_of, to_owned, to_stored};
 use crate::routing::position::Position;
@@ -111,6 +113,7 @@ pub(super) struct PendingPublish {
     packet_id: Option<PacketId>,
     /// The account whose quota is charged, for a retained message or a timer.
     owner: Option<Owner>,
+    key: Option<Box<KeyUse>>,
     position: Position,
     /// Whether this message has QoS 1 or 2, and the message before it has QoS 0.
     follows_qos_0: bool,
@@ -122,11 +125,11 @@ pub(super) struct PendingPublish {
 }
 
 /// Messages and bytes that a client may publish in a second; 0 means no limit.
-fn publish_rates(node: &Node) -> (u64, u64) {
-    let limits = &node.live().limits;
+fn publish_rates(client: &Client) -> (f64, f64) {
+    let limits = client.limits();
     (
-        limits.publish_messages_per_second_max.into(),
-        limits.publish_bytes_per_second_max.get(),
+        limits.publish_messages_per_second_max.0,
+        limits.publish_bytes_per_second_max.get() as f64,
     )
 }
 
@@ -143,9 +146,9 @@ impl Publishing {
         has_earlier: bool,
         will_topic: Option<&TopicName>,
     ) -> Self {
-        let (messages, bytes) = publish_rates(&client.node);
+        let (messages, bytes) = publish_rates(client);
         let tenant = rate_limited_tenant(client);
-        let is_limited = messages > 0 || bytes > 0 || tenant.is_some();
+        let is_limited = messages > 0.0 || bytes > 0.0 || tenant.is_some();
         let throttle = is_limited.then(|| {
             let mut throttle = Throttle::new(messages, bytes, tenant);
             throttle.restore_debt(debt);
@@ -165,9 +168,9 @@ impl Publishing {
     }
 
     pub(super) fn reload_limits(&mut self, client: &Client) {
-        let (messages, bytes) = publish_rates(&client.node);
+        let (messages, bytes) = publish_rates(client);
         let tenant = rate_limited_tenant(client);
-        if let Some(throttle) = self.throttle(messages > 0 || bytes > 0 || tenant.is_some()) {
+        if let Some(throttle) = self.throttle(messages > 0.0 || bytes > 0.0 || tenant.is_some()) {
             throttle.change(messages, bytes, client.steady);
             throttle.set_tenant(tenant);
         }
@@ -256,7 +259,7 @@ impl Publishing {
         if let Some(throttle) = self.throttle(level != Level::Normal)
             && let Some(limited) = throttle.charge(publish.publication.size(), client.steady, level)
         {
-            client.node.metrics.limited(limited);
+            client.record_throttled(limited);
         }
     }
 
@@ -291,7 +294,8 @@ impl Publishing {
         if client.node.check_text(client.id(), &publish.message).is_err() {
             return refuse_text(client, &publish);
         }
-        publish.awaits_pubrel = publish.message.qos == QoS::ExactlyOnce && client.session.is_durable();
+        publish.awaits_pubrel =
+            publish.message.qos == QoS::ExactlyOnce && client.session.is_durable() && publish.key.is_none();
         if publish.packet_id.is_some() && self.is_withholding() {
             self.withhold_later(client, publish);
             return Ok(());
@@ -307,10 +311,7 @@ impl Publishing {
         operation: &mut Operation,
         publish: PendingPublish,
     ) -> Result<(), End> {
-        let source = Source::Client {
-            tenant: client.access.tenant.as_deref(),
-            is_persistent: client.session.is_durable(),
-        };
+        let source = publish.source(client.access.tenant.as_deref(), client.session.is_durable());
         let node = &client.node;
         let topic = publish.message.publication.topic();
         let route = || self.work.publisher(client).route(&node.dispatcher, topic);
@@ -338,7 +339,9 @@ impl Publishing {
         mut publish: PendingPublish,
         admitted: Result<(), NotStored>,
     ) -> Result<(), End> {
-        if let Err(cause) = admitted {
+        if let Some(key) = &mut publish.key {
+            key.admitted = admitted;
+        } else if let Err(cause) = admitted {
             if cause == NotStored::Refused(Limited::FairShare)
                 && publish.packet_id.is_some()
                 && !client.is_v5()
@@ -477,12 +480,8 @@ async fn prepare(
     is_persistent: bool,
     mut publish: Box<PendingPublish>,
 ) -> Answer {
-    let tenant = tenant.as_deref();
     let candidate = Candidate {
-        source: Source::Client {
-            tenant,
-            is_persistent,
-        },
+        source: publish.source(tenant.as_deref(), is_persistent),
         message: &mut publish.message,
         owner: publish.owner.as_ref(),
     };
@@ -511,6 +510,7 @@ impl PendingPublish {
             message,
             packet_id,
             owner: None,
+            key: None,
             position: Position::default(),
             follows_qos_0: false,
             awaits_pubrel: false,
@@ -520,7 +520,22 @@ impl PendingPublish {
 
     /// Whether the message is routed from here, on the same path as the message before it.
     fn is_plain(&self) -> bool {
-        !self.message.retain && !self.awaits_pubrel && !self.follows_qos_0
+        !self.message.retain && !self.takes_outbox() && !self.follows_qos_0
+    }
+
+    fn takes_outbox(&self) -> bool {
+        self.awaits_pubrel || self.key.is_some()
+    }
+
+    #[inline]
+    fn source<'a>(&self, tenant: Option<&'a Tenant>, is_persistent: bool) -> Source<'a> {
+        match self.key {
+            Some(_) => Source::Keyed(tenant),
+            None => Source::Client {
+                tenant,
+                is_persistent,
+            },
+        }
     }
 
     fn stored(&self, client_id: &str) -> proto::Publication {

@@ -21,8 +21,10 @@ pub(super) use service::{CheckSlot, Decisions, has_old_answers};
 
 /// The parts of a CONNECT that later checks of the client need.
 pub(super) struct AccessState {
-    /// Generation of the cluster's users, rules and bans when they were last checked.
+    /// `Cluster::users_generation` at the last check.
     generation: u64,
+    /// `Cluster::access_generation`, and the revision of the stored user at the last check.
+    own_generation: (u64, u64),
     will: Option<Box<OwnWill>>,
     method: Option<Box<Method>>,
 }
@@ -31,6 +33,7 @@ impl AccessState {
     pub(super) fn new(will: Option<OwnWill>, method: Option<Box<Method>>) -> Self {
         Self {
             generation: 0,
+            own_generation: (0, 0),
             will: will.map(Box::new),
             method,
         }
@@ -43,7 +46,7 @@ impl AccessState {
     /// Whether the cluster's users, rules, bans or tenant settings have changed since the last
     /// check.
     pub(super) fn is_outdated(&self, node: &Node) -> bool {
-        self.generation != node.cluster.access_generation()
+        self.generation != node.cluster.users_generation()
     }
 }
 
@@ -76,13 +79,15 @@ impl AccessHandler<'_> {
             node, access, origin, ..
         } = &*self.client;
         let client_id = &**self.client.id();
-        self.state.generation = node.cluster.access_generation();
-        if let Some(ban) = bans::find(
-            &node.cluster,
-            Some(origin.peer.ip()),
-            access.user(),
-            Some(client_id),
-        ) {
+        let is_first = self.state.generation == 0;
+        self.state.generation = node.cluster.users_generation();
+        let own = own_generation(node, access.user());
+        let checked = std::mem::replace(&mut self.state.own_generation, own);
+        // Only other users have changed. The first check also covers a removal during the login.
+        if checked == own && !is_first {
+            return Ok(());
+        }
+        if let Some(ban) = bans::of_connection(&node.cluster, origin, access.user(), Some(client_id)) {
             // A whole fleet's wills would reach back ends and streams that outlast the tenant.
             if bans::suspension(&node.cluster, client_id).is_some() {
                 self.attachment.suppress_will();
@@ -105,7 +110,8 @@ impl AccessHandler<'_> {
             self.attachment.suppress_will();
             return Err(End::Closed(Close::Administrative));
         }
-        if access.is_current(&*node.authenticator) {
+        let has_new_values = checked.1 != own.1 && access.has_lookups();
+        if !has_new_values && access.is_current(&*node.authenticator) {
             return Ok(());
         }
         self.renew_permissions()
@@ -114,23 +120,32 @@ impl AccessHandler<'_> {
     /// Takes the current permissions, and checks the will and the subscriptions against them.
     fn renew_permissions(&mut self) -> Result<(), End> {
         let client = &mut *self.client;
-        if self.delivering.holds_denied() && !client.access.is_current(&*client.node.authenticator) {
+        let has_changed = client.access.renew(&*client.node.authenticator);
+        if has_changed && self.delivering.holds_denied() {
             self.delivering.recheck_held();
         }
-        client.access.renew(&*client.node.authenticator);
         // The rules are checked again when the will is due, so a brief mistake need not delete it.
         let is_checked_later = || {
             client.node.config.auth.denied_will == DeniedWill::Drop
                 && author::of(&client.access.login.principal).is_some()
         };
+        // A removed value ends no connection. The will is checked against the values when it is due.
+        let is_denied = |topic| !client.access.may_publish(topic) && !client.access.lacks_value(topic);
         let will = self.state.will.as_ref();
-        if will.is_some_and(|will| !client.access.may_publish(&will.topic) && !is_checked_later()) {
+        if will.is_some_and(|will| is_denied(&will.topic) && !is_checked_later()) {
             self.deny_will()?;
         }
         let client = &mut *self.client;
         let subscriptions = &mut self.attachment.subscriptions;
         let review = subscriptions.review(&client.access)?;
-        if review.is_wide || client.handle.mailbox.receive_filter.is_set() {
+        let filter = &client.handle.mailbox.receive_filter;
+        let was_wide = filter.is_set();
+        if (was_wide && has_changed) || (review.is_wide && !was_wide) {
+            client.access.filter_deliveries(filter);
+            client.node.dispatcher.router.renew_routes();
+        }
+        client.access.judges_each |= was_wide || review.is_wide;
+        if client.access.judges_each {
             reauthorize_queued(client);
         }
         if let Some(borrowing) = subscriptions.borrowing_mut() {
@@ -167,14 +182,17 @@ fn check_login(client: &Client) -> Result<(), End> {
     }
 }
 
-/// Applies changed rules to a client with a wide subscription: messages that are no longer
-/// allowed are not sent, wherever they wait.
+/// The generation of the changes that concern all clients, and the revision of a stored user or 0.
+fn own_generation(node: &Node, user: Option<&str>) -> (u64, u64) {
+    let generation = node.cluster.access_generation();
+    let revision = node
+        .cluster
+        .read_access(|state| Some(state.users().get(user?)?.revision()));
+    (generation, revision.unwrap_or(0))
+}
+
+/// Drops the messages in a clean session's queue that are no longer allowed.
 fn reauthorize_queued(client: &mut Client) {
-    client
-        .access
-        .filter_deliveries(&client.handle.mailbox.receive_filter);
-    client.node.dispatcher.router.renew_routes();
-    client.access.judges_each = true;
     let access = &client.access;
     let dropped = client
         .session

@@ -21,12 +21,13 @@ pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Res
         && !filter
             .as_str()
             .starts_with(crate::routing::receipts::TOPIC_PREFIX);
+    let reads_stream = subscription.stream.is_some();
     let coverage = if is_reserved {
         Coverage::Nothing
     } else {
         client
             .access
-            .coverage(&subscription.filter, subscription.options.qos as u8)
+            .coverage(&subscription.filter, subscription.options.qos as u8, reads_stream)
     };
     match coverage {
         Coverage::Whole => {}
@@ -34,10 +35,10 @@ pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Res
             .access
             .filter_deliveries(&client.handle.mailbox.receive_filter),
         Coverage::Nothing => {
-            client
-                .node
-                .audit
-                .denied(&client.access, Denied::Subscribe, &subscription.name);
+            let Client { node, access, .. } = client;
+            let denial = access.denial_to_read(&subscription.filter, reads_stream);
+            node.audit
+                .denied_by(denial, access, Denied::Subscribe, &subscription.name);
             return Err(ReasonCode::NotAuthorized);
         }
     }
@@ -58,9 +59,10 @@ pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Res
 
 /// Whether changed rules judge an accepted subscription differently.
 pub(super) fn is_judged_otherwise(client: &Client, subscription: &Subscription) -> bool {
+    let qos = subscription.options.qos as u8;
     match client
         .access
-        .coverage_of_entered(&subscription.filter, subscription.options.qos as u8)
+        .coverage_of_entered(&subscription.filter, qos, subscription.stream.is_some())
     {
         Coverage::Whole => false,
         Coverage::Part => !client.handle.mailbox.receive_filter.is_set(),

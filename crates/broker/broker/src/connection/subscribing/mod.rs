@@ -146,7 +146,7 @@ impl Subscriptions {
     pub(super) fn review(&self, access: &ClientAccess) -> Result<Review, End> {
         let mut review = Review::default();
         for (name, entered) in &self.by_name {
-            let coverage = access.coverage_of_entered(&entered.filter, entered.qos);
+            let coverage = access.coverage_of_entered(&entered.filter, entered.qos, entered.reads_stream);
             review.is_wide |= coverage == Coverage::Part;
             match (coverage, entered.suspended.is_some()) {
                 (Coverage::Nothing, false) => return Err(End::Revoked),

@@ -82,12 +82,14 @@ impl Subscriptions {
                 retained: positions.remove(stored.filter.as_str()),
             };
             let filter = &stored.subscription.filter;
-            match access.coverage_of_entered(filter, stored.subscription.options.qos as u8) {
+            match access.coverage_of_entered(filter, stored.subscription.options.qos as u8, reader.is_some())
+            {
                 Coverage::Nothing => {
-                    handle
-                        .node
-                        .audit
-                        .denied(access, Denied::Resume, &access.seen(filter));
+                    let denial = access
+                        .seen_filter(filter)
+                        .and_then(|seen| access.denial_to_read(&seen, reader.is_some()));
+                    let audit = &handle.node.audit;
+                    audit.denied_by(denial, access, Denied::Resume, &access.seen(filter));
                     self.suspend(handle, access, stored, &mut shares);
                 }
                 coverage => {

@@ -206,8 +206,7 @@ impl SubscribeHandler<'_> {
             let node = Arc::clone(&self.client.node);
             return self.wait_for(async move { Step::Paced(check, node.await_pace().await) });
         }
-        let live = self.client.node.live();
-        let limits = &live.limits;
+        let limits = &self.client.limits();
         let entries = check.request.entries.iter_mut().enumerate();
         for (place, entry) in entries.skip(check.count).take(FILTERS_PER_BATCH) {
             check.count += 1;

@@ -9,6 +9,7 @@ use std::io;
 use std::iter;
 use std::sync::Arc;
 
+use access::Certificate;
 use bytes::{Buf, BufMut};
 use cluster::TicketKeys;
 use parking_lot::Mutex;
@@ -41,6 +42,8 @@ pub(super) struct Handshake {
     /// The cluster's time.
     pub(super) now_ms: u64,
     pub(super) session: Mutex<TlsSession>,
+    /// The names in a certificate that has failed the checks.
+    pub(super) refused: Mutex<Option<Arc<Certificate>>>,
 }
 
 /// The session as of the last ticket or certificate that was accepted.
@@ -161,6 +164,7 @@ impl ClientCertVerifier for Handshake {
         let presented = iter::once(own).chain(others).map(|der| der.to_vec().into());
         let chain = trust
             .verify(presented.collect(), now)
+            .inspect_err(|_| *self.refused.lock() = Certificate::parse(own).map(Arc::new))
             .map_err(certificate_error)?;
         *self.session.lock() = TlsSession {
             chain: Some(chain),
@@ -208,6 +212,7 @@ mod tests {
             record_bytes_max: 512,
             now_ms,
             session: Mutex::default(),
+            refused: Mutex::default(),
         }
     }
 

@@ -24,6 +24,7 @@ pub(super) struct Trust {
     authorities: Authorities,
     /// Whether chains have to end at a root: `client_ca_strict`.
     is_strict: bool,
+    accepts_expired: bool,
     /// The anchors that are not revoked. Connections share them.
     valid: Vec<Arc<TrustAnchor<'static>>>,
     revocations: Option<Revocations>,
@@ -42,11 +43,18 @@ pub(super) struct Chain {
     intermediates: Vec<usize>,
     /// `None`: the client's own certificate is in `client_ca`.
     anchor: Option<Arc<TrustAnchor<'static>>>,
+    /// A time at which the chain was valid.
     verified: UnixTime,
+    pub(super) is_expired: bool,
 }
 
 impl Trust {
-    pub(super) fn read(ca: &Path, crl: Option<&Path>, is_strict: bool) -> Result<Self, PemError> {
+    pub(super) fn read(
+        ca: &Path,
+        crl: Option<&Path>,
+        is_strict: bool,
+        accepts_expired: bool,
+    ) -> Result<Self, PemError> {
         let authorities = PemFile::read(ca)?.authorities()?;
         let revocations = crl
             .map(|path| Revocations::read(path, algorithms()))
@@ -65,6 +73,7 @@ impl Trust {
             subjects: subjects.into_iter().map(DistinguishedName::from).collect(),
             authorities,
             is_strict,
+            accepts_expired,
             revocations,
             without_list,
         })
@@ -76,13 +85,20 @@ impl Trust {
         presented: Vec<CertificateDer<'static>>,
         now: UnixTime,
     ) -> Result<Chain, Error> {
-        let path = self.find_path(&presented, now, Some(now))?;
+        let (path, verified) = match self.find_path(&presented, now, Some(now)) {
+            // All other checks still apply, with the revocation lists of today.
+            Err(Error::CertExpired { not_after, .. }) if self.accepts_expired => {
+                (self.find_path(&presented, not_after, Some(now))?, not_after)
+            }
+            found => (found?, now),
+        };
         let anchor = self.anchor_of(&path).map(|anchor| self.valid_anchor(anchor));
         Ok(Chain {
             presented,
             anchor: anchor.transpose()?.cloned(),
             intermediates: path.intermediates,
-            verified: now,
+            verified,
+            is_expired: verified < now,
         })
     }
 

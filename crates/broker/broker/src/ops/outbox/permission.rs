@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use access::Principal;
+use cluster::proto::{Author, Publication};
 use cluster::{OutboxKind, OutboxMessage, RefusalKind};
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
@@ -22,20 +23,32 @@ use crate::observe::refusals::Refused;
 /// Checks a message against the current access rules. A will may be published a day after its
 /// client disconnected.
 pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
+    let stored = &message.publication;
     let author = match &message.kind {
         OutboxKind::Plain => None,
         // A suspension discards wills, but misses delayed ones and those of a failed node.
-        OutboxKind::Will(_) if bans::suspension(&node.cluster, &message.publication.publisher).is_some() => {
-            node.metrics.lost(Loss::Banned, &message.publication.publisher, 1);
+        OutboxKind::Will(_) if bans::suspension(&node.cluster, &stored.publisher).is_some() => {
+            node.metrics.lost(Loss::Banned, &stored.publisher, 1);
+            return false;
+        }
+        OutboxKind::Will(author) if lacks_value(node, stored, author.user(), Some(author), Denied::Will) => {
             return false;
         }
         OutboxKind::Will(author) => Some(&**author),
         OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
         // The rules were checked when these were published.
-        OutboxKind::Shared(_) => return true,
-        OutboxKind::Fired(timer) => return may_fire(node, &message.publication.publisher, &timer.user),
+        OutboxKind::Shared(_) | OutboxKind::Keyed(_) => return true,
+        OutboxKind::Fired(timer) => {
+            return may_fire(node, &stored.publisher, &timer.user)
+                && !lacks_value(
+                    node,
+                    stored,
+                    &timer.user,
+                    timer.author.as_deref(),
+                    Denied::Publish,
+                );
+        }
     };
-    let stored = &message.publication;
     let auth = &node.config.auth;
     let is_up_to_acl = match author {
         Some(author) => author::is_allowed_by_acl(author),
@@ -55,7 +68,10 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         Some(principal) => {
             let permissions = authenticator.permissions(&principal);
             (
-                permissions.is_none_or(|rules| rules.may_publish(&topic)),
+                permissions.is_none_or(|rules| {
+                    let denial = rules.denial_to_store(&topic, stored.retain, stored.timer.is_some());
+                    rules.may_publish(&topic) && denial.is_none()
+                }),
                 principal,
             )
         }
@@ -79,31 +95,75 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         }
     };
     if !is_allowed {
-        node.metrics.denied(Denied::Will);
-        let user = cluster::shown_user(principal.user.as_deref().unwrap_or_default()).into_owned();
-        // Without a stored principal, the client's address is not known.
-        let address = Some(principal.address.to_canonical()).filter(|address| !address.is_unspecified());
-        let address = address.map(|address| address.to_string());
-        if let Some(left_out) = node.audit.denials.line() {
-            info!(target: "audit", event = "denied", action = Denied::Will.as_str(), topic = ?stored.topic,
-                client_id = ?stored.publisher, ?user, address = address.as_ref().map(tracing::field::display), left_out);
-        }
-        let cause = Cause::new(
-            RefusalKind::Rule,
-            "no access rule allows it any more",
-            CHECK_RULES,
-        );
-        node.audit.refused(Refused {
-            action: Denied::Will.as_str(),
-            client_id: stored.publisher.clone(),
-            user,
-            address: address.unwrap_or_default(),
-            topic: stored.topic.clone(),
-            reason_code: Some(ReasonCode::NotAuthorized),
-            ..Refused::new(cause)
-        });
+        report(node, stored, &principal, Denied::Will);
     }
     is_allowed
+}
+
+/// Whether the topic of a will or timer needs a value that its user's stored claims lack now.
+/// Reports the denial. Without a stored principal, only the names of the client are known.
+fn lacks_value(
+    node: &Node,
+    stored: &Publication,
+    user: &str,
+    author: Option<&Author>,
+    action: Denied,
+) -> bool {
+    if !author::has_stored_claims(&node.cluster, Some(user)) || author.is_some_and(author::is_allowed_by_acl)
+    {
+        return false;
+    }
+    let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
+        return false;
+    };
+    let (tenant, client_id, topic) = node.tenants().as_written(&stored.publisher, topic);
+    let principal = author.and_then(author::principal).unwrap_or_else(|| Principal {
+        tenant,
+        ..Principal::named(user, client_id, Ipv4Addr::UNSPECIFIED.into())
+    });
+    let permissions = node.authenticator.permissions(&principal);
+    let is_lacking = permissions.is_some_and(|rules| rules.lacks_value(&topic));
+    if is_lacking {
+        report(node, stored, &principal, action);
+    }
+    is_lacking
+}
+
+/// Whether messages have to wait for the node's lease. Without it, the node may not know of a
+/// removed value.
+pub(super) fn needs_lease(node: &Node, messages: &[OutboxMessage]) -> bool {
+    let is_checked =
+        |message: &OutboxMessage| matches!(message.kind, OutboxKind::Will(_) | OutboxKind::Fired(_));
+    !node.cluster.may_acknowledge()
+        && messages.iter().any(is_checked)
+        && node.cluster.read_access(|state| !state.claims().is_empty())
+}
+
+/// Counts, logs and lists a denied message.
+fn report(node: &Node, stored: &Publication, principal: &Principal, action: Denied) {
+    node.metrics.denied(action);
+    let user = cluster::shown_user(principal.user.as_deref().unwrap_or_default()).into_owned();
+    // Without a stored principal, the client's address is not known.
+    let address = Some(principal.address.to_canonical()).filter(|address| !address.is_unspecified());
+    let address = address.map(|address| address.to_string());
+    if let Some(left_out) = node.audit.denials.line() {
+        info!(target: "audit", event = "denied", action = action.as_str(), topic = ?stored.topic,
+                client_id = ?stored.publisher, ?user, address = address.as_ref().map(tracing::field::display), left_out);
+    }
+    let cause = Cause::new(
+        RefusalKind::Rule,
+        "no access rule allows it any more",
+        CHECK_RULES,
+    );
+    node.audit.refused(Refused {
+        action: action.as_str(),
+        client_id: stored.publisher.clone(),
+        user,
+        address: address.unwrap_or_default(),
+        topic: stored.topic.clone(),
+        reason_code: Some(ReasonCode::NotAuthorized),
+        ..Refused::new(cause)
+    });
 }
 
 /// Checks the publisher of a due timer against the current bans, and counts a drop.

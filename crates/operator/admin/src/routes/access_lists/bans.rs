@@ -26,10 +26,16 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     lists.cluster.read_access(|state| {
         let bans = state.bans().after(&query.after, now_ms);
         let total = state.bans().count(now_ms);
-        page(bans, total, query, |_, ban| {
-            let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
-            matches.then(|| ban_view(ban, &lists.cluster.clock(), now_ms))
-        })
+        page(
+            bans,
+            total,
+            query,
+            |_, ban| {
+                let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
+                matches.then(|| ban_view(ban, &lists.cluster.clock(), now_ms))
+            },
+            |_| 0,
+        )
     })
 }
 
@@ -74,7 +80,7 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
     let ops = lists.cluster.ops();
     let name = &ban.value;
     match ban.kind() {
-        BanKind::Address | BanKind::Tenant | BanKind::Token => false,
+        BanKind::Address | BanKind::Fingerprint | BanKind::Tenant | BanKind::Token => false,
         BanKind::Client => matches!(ops.session(name, 0).await, Ok(None)),
         BanKind::User => {
             let is_in_file = lists
@@ -134,7 +140,7 @@ fn stored_forms(lists: &Lists, wanted: Ban) -> Vec<Ban> {
 pub(super) fn shown_value(ban: &Ban) -> Cow<'_, str> {
     match ban.kind() {
         BanKind::User => shown_user(&ban.value),
-        BanKind::Client | BanKind::Address | BanKind::Tenant | BanKind::Token => Cow::Borrowed(&ban.value),
+        _ => Cow::Borrowed(&ban.value),
     }
 }
 

@@ -157,9 +157,13 @@ impl Comparison {
         [&self.before, &self.after].map(|rules| self.operator.permissions_with(rules.as_ref(), principal))
     }
 
-    fn accepts(&self, permissions: Option<&Permissions>, filter: &TopicFilter) -> bool {
+    fn accepts(&self, permissions: Option<&Permissions>, subscription: &str, filter: &TopicFilter) -> bool {
+        let is_shared = subscription.starts_with("$share/");
+        let reads_stream = subscription.split('/').any(|level| level.starts_with("$stream"));
         permissions.is_none_or(|rules| {
-            if self.accepts_wide {
+            if rules.denial_to_read(filter, is_shared, reads_stream).is_some() {
+                false
+            } else if self.accepts_wide {
                 rules.coverage(filter) != Coverage::Nothing
             } else {
                 rules.may_subscribe(filter)
@@ -184,10 +188,12 @@ impl Comparison {
                 let filter = self
                     .operator
                     .judged_filter(principal.tenant.as_deref(), subscription);
-                let Some(filter) = filter.filter(|filter| !self.accepts(after.as_ref(), filter)) else {
+                let Some(filter) =
+                    filter.filter(|filter| !self.accepts(after.as_ref(), subscription, filter))
+                else {
                     continue;
                 };
-                if self.accepts(before.as_ref(), &filter) {
+                if self.accepts(before.as_ref(), subscription, &filter) {
                     change.subscriptions.push(subscription.clone());
                 } else {
                     found.undecided += usize::from(!change.exact);

@@ -102,7 +102,7 @@ fn read(authorities: &[&Authority], lists: &[&String]) -> Result<Trust, PemError
     let certificates = authorities.iter().map(|authority| authority.certificate.pem());
     std::fs::write(&ca, certificates.collect::<String>()).unwrap();
     std::fs::write(&crl, lists.iter().map(|list| list.as_str()).collect::<String>()).unwrap();
-    Trust::read(&ca, (!lists.is_empty()).then_some(&crl), false)
+    Trust::read(&ca, (!lists.is_empty()).then_some(&crl), false, false)
 }
 
 /// The verdicts on these clients, which must not depend on the order in the files.
