@@ -9,7 +9,7 @@ use cluster::Cluster;
 use futures_util::future::BoxFuture;
 use mqtt_topic::TopicName;
 
-use crate::load::{Hashing, SEPARATOR};
+use crate::load::{Hashing, PUMP_USERS, SEPARATOR};
 
 pub(crate) struct RulesOnly(pub(crate) Gate, pub(crate) Hashing);
 
@@ -26,8 +26,9 @@ impl Authenticator for RulesOnly {
             if let Some(user) = &hashed {
                 self.1.hash(user, login.tenant).await;
             }
+            let owner = login.username.clone().filter(|name| name.starts_with(PUMP_USERS));
             let mut accepted = Anonymous.login(login).await?;
-            accepted.principal.user = hashed.or(accepted.principal.user);
+            accepted.principal.user = hashed.or(owner).or(accepted.principal.user);
             accepted.principal.claims.extend(claim);
             Ok(accepted)
         })

@@ -9,7 +9,9 @@ mod gateway;
 mod group;
 mod limits;
 mod mistake;
+mod once;
 mod order;
+mod owners;
 mod patterns;
 mod picky;
 mod rollout;
@@ -43,7 +45,10 @@ use group::GroupLoad;
 use limits::Limits;
 pub use limits::QueueLimits;
 use mistake::Mistake;
+use once::Once;
 use order::Order;
+use owners::Owners;
+pub(crate) use owners::{PUMP_USERS, configure_owners};
 use patterns::Patterns;
 pub use patterns::{patterns_are_found, subscribe_to_many};
 use picky::Picky;
@@ -98,10 +103,14 @@ pub struct Features {
     pub order: bool,
     /// Wrong access rules deny a device its subscription until the end.
     pub mistake: bool,
+    /// A stored claim gains and loses a value, while its user keeps using the topics.
+    pub owners: bool,
     /// Route patterns are found, so that the routes of the other features become keyed.
     pub patterns: bool,
     /// Commands have receipts and are cancelled, and timers are set, replaced and cancelled.
     pub commands: bool,
+    /// A back end repeats commands that have idempotency keys.
+    pub keys: bool,
     /// Long queues wait for a device on a slow line, and for one with little memory.
     pub slow_devices: bool,
     /// A gateway sends bursts of retained and plain messages, a few of them large.
@@ -132,8 +141,11 @@ impl Features {
         mistake: true,
         patterns: true,
         commands: true,
+        keys: true,
         slow_devices: true,
         gateway: true,
+        // It needs access rules.
+        owners: false,
         // It needs small machines.
         flood: false,
         // It needs access rules, and changes the limits of all groups.
@@ -160,8 +172,10 @@ pub struct Load {
     sources: Option<Sources>,
     order: Option<Order>,
     mistake: Option<Mistake>,
+    owners: Option<Owners>,
     patterns: Option<Patterns>,
     commands: Option<Commands>,
+    once: Option<Once>,
     slow_devices: Option<SlowDevices>,
     gateway: Option<Gateway>,
     flood: Option<Flood>,
@@ -238,12 +252,18 @@ impl Load {
             mistake: start_if(features.mistake, Mistake::start(world, name))
                 .await
                 .context("setting the wrong rules")?,
+            owners: start_if(features.owners, Owners::start(world, name))
+                .await
+                .context("giving the pump to its owner")?,
             patterns: start_if(features.patterns, Patterns::start(world, name))
                 .await
                 .context("subscribing the gateway")?,
             commands: start_if(features.commands, Commands::start(world, name))
                 .await
                 .context("starting the commands")?,
+            once: start_if(features.keys, Once::start(world, name))
+                .await
+                .context("starting the commands with keys")?,
             slow_devices: start_if(features.slow_devices, SlowDevices::start(world, name))
                 .await
                 .context("filling the queues of slow devices")?,
@@ -308,7 +328,9 @@ impl Load {
             async { OptionFuture::from(self.sources.map(Sources::judge)).await.transpose() },
             async { OptionFuture::from(self.order.map(Order::judge)).await.transpose() },
             async { OptionFuture::from(self.mistake.map(Mistake::judge)).await.transpose() },
+            async { OptionFuture::from(self.owners.map(Owners::judge)).await.transpose() },
             async { OptionFuture::from(self.patterns.map(Patterns::judge)).await.transpose() },
+            async { OptionFuture::from(self.once.map(Once::judge)).await.transpose() },
             async { OptionFuture::from(self.slow_devices.map(SlowDevices::judge)).await.transpose() },
             async { OptionFuture::from(self.gateway.map(Gateway::judge)).await.transpose() },
             async { OptionFuture::from(self.flood.map(Flood::judge)).await.transpose() },

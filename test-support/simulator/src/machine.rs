@@ -360,8 +360,12 @@ impl Machine {
             config.limits.session_expiry_max = Some(broker::config::TimeSpan::from_secs(seconds));
         }
         config.mqtt.presence_events = self.options.features.export;
+        config.mqtt.delayed_messages |= self.options.features.keys;
         if self.options.features.commands {
             configure_commands(&mut config.mqtt);
+        }
+        if self.options.features.owners {
+            crate::load::configure_owners(&mut config);
         }
         if self.options.features.sources {
             config.mqtt.receipts.push(ORDERS.to_owned());

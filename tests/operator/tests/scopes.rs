@@ -410,7 +410,13 @@ fn a_tenant_changes_no_groups_if_another_tenants_client_can_have_the_user_name()
     let [operator, customer] = [OPERATOR, CUSTOMER].map(|token| Api::at(broker.admin_addr()).token(token));
     add_user(&operator, OWN)?;
     let change = |api: &Api, body: Value| api.ask("PUT", "/api/v1/users/acme.ida", Some(&body));
-    for body in [json!({"groups": ["admins"]}), json!({"add_groups": ["admins"]})] {
+    for body in [
+        json!({"groups": ["admins"]}),
+        json!({"add_groups": ["admins"]}),
+        json!({"claims": {}}),
+        json!({"add_claims": {"role": ["admin"]}}),
+        json!({"delete_claims": ["role"]}),
+    ] {
         ensure!(change(&customer, body)?.status == 403);
     }
     change(&customer, json!({"password": "another horse", "groups": []}))?.good()?;
@@ -428,5 +434,15 @@ fn ctl_manages_users_with_a_tenants_token() -> Result<()> {
         harness::ctl(broker.admin_addr(), &line, PASSWORD)?;
     }
     ensure!(customer.get("/api/v1/users/acme.ida")?["hash"].is_string());
+    let foreign = format!("claims add {}.ida pumps 7", OTHERS[0]);
+    let as_customer =
+        |line: &str| harness::ctl(broker.admin_addr(), &format!("--token {CUSTOMER} {line}"), "");
+    ensure!(as_customer(&foreign).is_err());
+    harness::ctl(broker.admin_addr(), &format!("--token {OPERATOR} {foreign}"), "")?;
+    as_customer("claims add acme.ida pumps 7")?;
+    let holders = customer.get("/api/v1/users?claim=pumps%3D7")?;
+    ensure!(
+        holders["items"].as_array().map(Vec::len) == Some(1) && holders["items"][0]["name"] == "acme.ida"
+    );
     Ok(())
 }

@@ -33,6 +33,7 @@ fn three(seed: u64) -> Options {
             sources: false,
             mistake: false,
             commands: false,
+            keys: false,
             slow_devices: false,
             gateway: false,
             // Patterns would let visits bypass a sick node even if a safeguard is missing.
@@ -91,8 +92,10 @@ pub(crate) fn everything(seed: u64) -> Result<()> {
             sources: !seed.is_multiple_of(5) && seed % 9 != 3,
             order: !seed.is_multiple_of(7),
             mistake: seed % 3 != 2,
+            owners: seed % 4 != 3,
             patterns: !seed.is_multiple_of(5),
             commands: seed % 7 != 4,
+            keys: seed % 9 != 5,
             slow_devices: seed % 5 != 4,
             gateway: seed % 6 != 5,
             // With more machines, the operator's procedures would be refused for lack of room.
@@ -292,6 +295,26 @@ fn a_second_outcome_is_caught() {
 fn cancelling_a_command_that_was_sent_is_caught() {
     catches("has got the cancelled command", commands, &[], |options| {
         options.faults.forgets_sent = true
+    });
+}
+
+fn keys(seed: u64) -> Options {
+    let mut options = plain(seed);
+    options.features.keys = true;
+    options
+}
+
+#[test]
+fn commands_with_keys_run_once_through_freezes_and_cuts() {
+    for_seeds("commands_with_keys_run_once_through_freezes_and_cuts", |seed| {
+        follow(&keys(seed), &[Suffer(Frozen), Suffer(CutOff), PowerLoss])
+    });
+}
+
+#[test]
+fn a_forgotten_key_is_caught() {
+    catches("has run twice", keys, &[], |options| {
+        options.faults.forgets_keys = true
     });
 }
 
@@ -498,6 +521,35 @@ fn deleting_a_denied_subscription_is_caught() {
     catches("wrong rules have cost a subscription", plain, &[], |options| {
         (options.features.mistake, options.faults.deletes_denied) = (true, true)
     });
+}
+
+fn owners(seed: u64) -> Options {
+    let mut options = plain(seed);
+    options.features.owners = true;
+    options
+}
+
+#[test]
+fn nothing_passes_after_a_removal_through_freezes_and_cuts() {
+    for_seeds(
+        "nothing_passes_after_a_removal_through_freezes_and_cuts",
+        |seed| {
+            follow(
+                &owners(seed),
+                &[Suffer(Frozen), Suffer(CutOff), Suffer(PartialLink)],
+            )
+        },
+    );
+}
+
+#[test]
+fn a_removal_that_returns_before_all_nodes_know_it_is_caught() {
+    catches(
+        "has passed after the removal",
+        owners,
+        &[Suffer(CutOff); 3],
+        |options| options.faults.skips_access_barrier = true,
+    );
 }
 
 #[test]

@@ -19,6 +19,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .bytes(["."])
         // Rarely set. Without a box, every command would have the size of one with an author.
         .boxed(".flotilla.v1.Will.author")
+        .boxed(".flotilla.v1.Timer.author")
         .boxed(".flotilla.v1.RestoreSession.will")
         .boxed(".flotilla.v1.NodeSettings.messages")
         .boxed(".flotilla.v1.Publication.timer")
@@ -30,6 +31,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.SessionRecord.presence")
         .boxed(".flotilla.v1.Append.fair_share")
         .boxed(".flotilla.v1.Returned.append")
+        .boxed(".flotilla.v1.PublishOnce.record")
         .boxed(".flotilla.v1.RenewLease.room")
         .boxed(".flotilla.v1.Lease.room")
         .boxed(".flotilla.v1.SetTimer.source_gaps")

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use cluster_proto::meta_command::Command;
-use cluster_proto::{Ban, BanKind, ChangeAccess, RulesChange, UserChange};
-use cluster_state::access::{BANS_MAX, GROUPS_MAX, VERSIONS_MAX, refusal};
+use cluster_proto::{Ban, BanKind, ChangeAccess, ClaimChange, ClaimValue, RulesChange, UserChange};
+use cluster_state::MetaEffect;
+use cluster_state::access::{BANS_MAX, CLAIMS_MAX, GROUPS_MAX, VALUES_MAX, VERSIONS_MAX, refusal};
 use proptest::prelude::*;
 
 use crate::common::meta::Meta;
@@ -124,7 +125,91 @@ fn earlier_rules_are_bounded_and_survive_checkpoints() {
     assert_eq!(kept.last().unwrap().len(), 4);
 }
 
-/// Compares the sizes of groups and the indexes of bans with the entries themselves.
+/// A change that adds and removes numbered values of a claim.
+fn values(
+    user: impl ToString,
+    claim: &str,
+    added: std::ops::Range<usize>,
+    removed: std::ops::Range<usize>,
+) -> UserChange {
+    let value = |number: usize| ClaimValue {
+        value: number.to_string(),
+        since_ms: None,
+    };
+    UserChange {
+        name: user.to_string(),
+        claims: vec![ClaimChange {
+            name: claim.to_owned(),
+            added: added.map(value).collect(),
+            removed: removed.map(|number| number.to_string()).collect(),
+            removes_others: false,
+        }],
+        ..UserChange::default()
+    }
+}
+
+fn change_at(meta: &mut Meta, now_ms: u64, user: UserChange) -> bool {
+    change(meta, |command| {
+        (command.now_ms, command.users) = (now_ms, vec![user])
+    })
+}
+
+#[test]
+fn one_value_of_a_full_list_changes_one_record_and_one_user() {
+    let mut meta = Meta::new();
+    assert!(change_at(
+        &mut meta,
+        1,
+        values("installer", "pumps", 0..VALUES_MAX, 0..0)
+    ));
+    meta.restart();
+    let pumps = meta.state.access().claims().of("installer")[0].clone();
+    let further = VALUES_MAX..VALUES_MAX + 1;
+    assert!(!change_at(
+        &mut meta,
+        2,
+        values("installer", "pumps", further.clone(), 0..0)
+    ));
+    assert_eq!(meta.reason, refusal::TOO_MANY_VALUES);
+    assert!(change_at(
+        &mut meta,
+        3,
+        values("installer", "pumps", further, 0..1)
+    ));
+    assert_eq!(
+        meta.effects,
+        [MetaEffect::UsersChanged(vec!["installer".to_owned()])]
+    );
+    assert_eq!(meta.state.unsaved(), 3, "the user and two values");
+    assert_eq!(pumps.since_ms("0"), None, "the list has changed in place");
+}
+
+#[test]
+fn a_value_keeps_its_time_and_an_empty_claim_stays() {
+    let mut meta = Meta::new();
+    assert!(!change_at(&mut meta, 1, values("anna", "pumps", 0..0, 0..1)));
+    assert_eq!(meta.reason, refusal::NO_CLAIM);
+    assert!(change_at(&mut meta, 10, values("anna", "pumps", 0..2, 0..0)));
+    let mut replacement = values("anna", "pumps", 1..3, 0..0);
+    replacement.claims[0].removes_others = true;
+    assert!(change_at(&mut meta, 20, replacement));
+    meta.restart();
+    let pumps = |meta: &Meta| meta.state.access().claims().of("anna")[0].to_vec();
+    assert_eq!(pumps(&meta), [("1".to_owned(), 10), ("2".to_owned(), 20)]);
+    assert!(change_at(&mut meta, 30, values("anna", "pumps", 0..0, 0..3)));
+    meta.restart();
+    assert_eq!(pumps(&meta), []);
+    for number in 1..=CLAIMS_MAX {
+        let is_accepted = change_at(&mut meta, 40, values("anna", &number.to_string(), 0..0, 0..0));
+        assert_eq!(is_accepted, number < CLAIMS_MAX);
+    }
+    assert!(change(&mut meta, |command| command
+        .removed_users
+        .push("anna".into())));
+    assert!(meta.state.access().claims().is_empty());
+}
+
+/// Compares the sizes of groups, and the indexes of claims and bans, with the entries themselves.
 fn assert_indexes_match(meta: &Meta, now_ms: u64) {
     let (users, bans) = (meta.state.access().users(), meta.state.access().bans());
     let mut sizes = BTreeMap::new();
@@ -132,6 +217,17 @@ fn assert_indexes_match(meta: &Meta, now_ms: u64) {
         *sizes.entry(group).or_insert(0) += 1;
     }
     assert!(users.groups_after("").eq(sizes));
+    let claims = meta.state.access().claims();
+    for value in ["0", "1", "2", "3"] {
+        let names = users.after("").map(|(name, _)| name);
+        let holders = names.filter(|name| {
+            claims
+                .of(name)
+                .iter()
+                .any(|claim| claim.since_ms(value).is_some())
+        });
+        assert!(claims.holders("pumps", value, "").eq(holders));
+    }
     assert_eq!(bans.count(now_ms), bans.after("", now_ms).count());
     for (_, ban) in bans.after("", now_ms) {
         assert!(
@@ -145,7 +241,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_history_survives_checkpoints(steps in prop::collection::vec((0..7, 0..4_usize, 0..4_usize), 1..60)) {
+    fn any_history_survives_checkpoints(steps in prop::collection::vec((0..10, 0..4_usize, 0..4_usize), 1..60)) {
         let mut meta = Meta::new();
         for ((step, name, other), now_ms) in steps.into_iter().zip(1..) {
             change(&mut meta, |command| {
@@ -155,6 +251,9 @@ proptest! {
                     1 => command.users.push(UserChange { leaves_all: true, ..user(name, 0..other) }),
                     2 => command.removed_users.push(name.to_string()),
                     3 => command.lifted_bans.push(ban(name, 0)),
+                    7 => command.users.push(values(name, "pumps", other..4, 0..0)),
+                    8 => command.users.push(values(name, "pumps", 0..0, 0..other)),
+                    9 => command.users.push(UserChange { deletes_other_claims: true, ..user(name, 0..0) }),
                     _ => command.bans.push(ban(name, now_ms + 3 * other as u64)),
                 }
             });

@@ -57,7 +57,7 @@ impl Export {
 
     fn columns(&self) -> &'static [&'static str] {
         match self.list {
-            List::Users => &["name", "password_hash", "groups"],
+            List::Users => &["name", "password_hash", "groups", "claims"],
             List::Rules => &["rule"],
             List::Bans => &["kind", "value", "reason", "since", "until"],
         }
@@ -67,6 +67,8 @@ impl Export {
         // Times are seconds, because spreadsheets round numbers as long as milliseconds.
         let cell = |column: &&str| match *column {
             "rule" => item.clone(),
+            // Nodes of the last release import an unknown column only if it is empty.
+            "claims" if item[column].as_object().is_none_or(|claims| claims.is_empty()) => "".into(),
             "since" | "until" => item[format!("{column}_ms")].as_u64().map(|ms| ms / 1000).into(),
             _ => item[column].clone(),
         };

@@ -2,6 +2,7 @@
 //! API and `flotilla ctl` share it, so both read and write the same files.
 
 pub mod bans;
+mod claims;
 pub mod export;
 pub mod passwords;
 pub mod review;

@@ -94,6 +94,7 @@ pub struct Affected {
 struct RemovedUser {
     name: String,
     has_password: bool,
+    has_claims: bool,
     groups: Vec<String>,
 }
 
@@ -128,6 +129,7 @@ impl Affected {
             state.users().get(name).map(|user| RemovedUser {
                 name: name.clone(),
                 has_password: user.hashes().is_some(),
+                has_claims: !state.claims().of(name).is_empty(),
                 groups: user.groups().map(str::to_owned).collect(),
             })
         });
@@ -204,6 +206,11 @@ impl RemovedUser {
                         "{name:?} may log in by other means, and leaves the group {group:?} with {denial}"
                     )
                 }));
+        }
+        if self.has_claims && around.has_other_logins {
+            review
+                .warnings
+                .push(format!("the claims in the tokens of {name:?} count again"));
         }
         if around.has_prefix_ids
             && !is_in_file

@@ -145,6 +145,40 @@ fn exported_names_stay_text_and_import_unchanged() {
 }
 
 #[test]
+fn claims_survive_an_export_with_their_dates() {
+    let claims = json!({"pumps": {"a,\"b\";c": NOW_MS}, "empty": {}});
+    let items = [
+        json!({"name": "anna", "groups": [], "claims": claims}),
+        json!({"name": "dora", "groups": [], "claims": {}}),
+    ];
+    for file in exported(List::Users, &items) {
+        let users = users::read(&file, &[], false).unwrap();
+        assert_eq!(
+            json!([users[0].claims, users[1].claims]),
+            json!([claims, {}]),
+            "{file}"
+        );
+    }
+}
+
+#[test]
+fn unusable_claims_are_refused_with_their_cause() {
+    let too_many: Vec<String> = (0..20_001).map(|number| number.to_string()).collect();
+    for (claims, expected) in [
+        (json!({"pumps": ["a/b"]}), "not one topic level"),
+        (json!({"pumps": ["#"]}), "not one topic level"),
+        (json!({"pumps": [""]}), "is missing"),
+        (json!({"pumps": ["x".repeat(129)]}), "longer than 128 bytes"),
+        (json!({"a=b": []}), "no rule can name"),
+        (json!({"pumps": "pump-1"}), "is not like"),
+        (json!({"pumps": too_many}), "20,000 values"),
+    ] {
+        let file = json!({"name": "anna", "claims": claims}).to_string();
+        assert_refused(users::read(&file, &[], false), expected);
+    }
+}
+
+#[test]
 fn rules_import_from_exports_and_rules_files() {
     let lines = [
         "# first, rule",

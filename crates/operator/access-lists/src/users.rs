@@ -10,14 +10,14 @@ use cluster_state::access::{GROUPS_MAX, USERS_MAX, refusal};
 
 use super::check_text;
 use crate::rows::{self, Row};
-use crate::{passwords, spreadsheet};
+use crate::{claims, passwords, spreadsheet};
 
 const NAME_BYTES_MAX: usize = 256;
 const GROUP_BYTES_MAX: usize = 64;
 /// Shortest password for a fast hash. 20 random hexadecimal digits have 80 bits.
 const FAST_HASH_CHARACTERS_MIN: usize = 20;
 
-const COLUMNS: [&str; 9] = [
+const COLUMNS: [&str; 10] = [
     "name",
     "user",
     "username",
@@ -27,6 +27,7 @@ const COLUMNS: [&str; 9] = [
     "password_hash",
     "groups",
     "group",
+    "claims",
 ];
 /// The spellings of the column with the user name.
 const NAME_COLUMNS: &[&str] = COLUMNS.split_at(5).0;
@@ -46,6 +47,7 @@ pub fn check(user: &UserRequest) -> anyhow::Result<()> {
             "the group name {group:?} contains a blank, a comma or a semicolon: write `-` between words"
         );
     }
+    claims::check(user)?;
     match (&user.password, &user.password_hash) {
         (Some(_), Some(_)) => bail!("give either `password` or `password_hash`"),
         (None, Some(hashes)) => check_hashes(hashes).map_err(anyhow::Error::msg),
@@ -71,6 +73,9 @@ pub fn hash_password(user: &mut UserRequest, fast: bool) -> anyhow::Result<()> {
 /// The command for a user whose password is hashed.
 pub fn change(user: UserRequest, exists: Option<bool>) -> UserChange {
     UserChange {
+        claims: claims::changes(&user),
+        deletes_other_claims: user.claims.is_some(),
+        deleted_claims: user.delete_claims,
         name: user.name,
         exists,
         hashes: user.password_hash,
@@ -165,7 +170,10 @@ fn from_row(row: &Row, fast_hash: bool) -> anyhow::Result<UserRequest> {
             .map(str::to_owned)
             .collect()
     };
+    let parse = |claims: &str| serde_json::from_str(if claims.is_empty() { "{}" } else { claims });
+    let claims = row.get("claims").map(parse).transpose();
     let user = UserRequest {
+        claims: claims.context(r#"`claims` is not like {"pumps": ["pump-1", "pump-2"]}"#)?,
         name: name.to_owned(),
         password: password.cloned(),
         password_hash: row.filled("password_hash").map(str::to_owned),

@@ -211,18 +211,16 @@ impl Scope {
     pub(crate) fn check_groups(&self, operator: &Operator, are_changed: bool) -> Result<(), AdminError> {
         self.forbid(
             are_changed && !operator.tenant_settings().user_name_decides(),
-            "change a user's groups, since `tenants.from` does not begin with `user`",
+            "change a user's groups or claims, since `tenants.from` does not begin with `user`",
         )
     }
 
-    /// Checks a user that is to be removed, with its groups.
+    /// Checks a user that is to be removed, with its groups and claims.
     pub(crate) fn check_removal(&self, operator: &Operator, user: &str) -> Result<(), AdminError> {
         self.check_user(operator, user)?;
         let has_groups = operator.cluster().read_access(|state| {
-            state
-                .users()
-                .get(user)
-                .is_some_and(|user| user.groups().next().is_some())
+            let stored = state.users().get(user);
+            stored.is_some_and(|user| user.groups().next().is_some()) || !state.claims().of(user).is_empty()
         });
         self.check_groups(operator, has_groups)
     }

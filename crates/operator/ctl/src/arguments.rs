@@ -15,6 +15,7 @@ use super::backup::opening::OpenFlags;
 use super::backup::restore::RestoreFlags;
 use super::backup::retained::Selection;
 use super::bans::{BanFlags, BansCommand};
+use super::claims::ClaimsCommand;
 use super::endpoint::TlsFlags;
 use super::integrations::IntegrationsCommand;
 use super::publish::PublishFlags;
@@ -146,6 +147,11 @@ pub(crate) enum CtlAbout {
     Users(Noun<UserFlags, UsersCommand>),
     /// List the groups of these users, and change their members.
     Groups(Noun<Paging, GroupsCommand>),
+    /// Add and remove values of the claims of these users. `users --claim` asks who has one.
+    Claims {
+        #[command(subcommand)]
+        command: ClaimsCommand,
+    },
     /// List, change, import and export the access rules that are stored in the cluster.
     Rules {
         #[command(subcommand)]

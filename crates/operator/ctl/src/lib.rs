@@ -13,6 +13,7 @@ mod backup_payloads;
 mod backup_streams;
 mod bans;
 mod cancel;
+mod claims;
 mod clients;
 mod cluster;
 mod comparison;
@@ -113,6 +114,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Backup(flags) => backup::back_up(&ctl, flags),
         CtlAbout::Restore(flags) => backup::restore::run(&ctl, flags),
         CtlAbout::Users(noun) => users::run(&ctl, noun),
+        CtlAbout::Claims { command } => claims::run(&ctl, command),
         CtlAbout::Groups(noun) => users::run_groups(&ctl, noun),
         CtlAbout::Rules { command } => rules::run(&ctl, command.as_ref()),
         CtlAbout::Bans(noun) => bans::run(&ctl, noun),

@@ -26,6 +26,8 @@ use access_lists::{bans, rule_warnings, rules, users};
 
 /// Entries in one request.
 const BATCH: usize = 1000;
+/// In a request, this many values of claims count as one user.
+const VALUES_PER_USER: usize = 20;
 /// Maximum size of a file: more than the largest export.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 
@@ -140,10 +142,17 @@ pub(super) fn import_users(
         let found = Removals::of_users(ctl, &Scope::of(ctl, tenant.as_deref())?, &names)?;
         removals = Some((found.show(), found));
     }
-    let row = |user: &UserRequest| json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups});
-    let batches = all.chunks_mut(BATCH).map(|batch| {
+    let mut weight = 0;
+    let shares_batch = |user: &UserRequest, _: &UserRequest| {
+        weight += VALUES_PER_USER + user.given_count();
+        if weight >= BATCH * VALUES_PER_USER {
+            weight = 0;
+        }
+        weight > 0
+    };
+    let batches = all.chunk_by_mut(shares_batch).map(|batch| {
         hash_on_all_cores(batch, fast_hash)?;
-        Ok(batch.iter().map(row).collect())
+        Ok(batch.iter().map(row_of).collect())
     });
     let mut outcome = send(ctl, List::Users, flags, count, batches)?;
     if let Some((shown, removals)) = removals {
@@ -155,6 +164,15 @@ pub(super) fn import_users(
         }
     }
     outcome.print(ctl)
+}
+
+fn row_of(user: &UserRequest) -> Value {
+    // Nodes of the last release import an unknown column only if it is empty.
+    let claims = match &user.claims {
+        Some(claims) if claims.is_empty() => json!(""),
+        claims => json!(claims),
+    };
+    json!({"name": user.name, "password_hash": user.password_hash, "groups": user.groups, "claims": claims})
 }
 
 fn hash_on_all_cores(batch: &mut [UserRequest], fast: bool) -> anyhow::Result<()> {

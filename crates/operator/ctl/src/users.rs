@@ -23,6 +23,9 @@ pub(crate) struct UserFlags {
     /// Only the members of this group.
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
+    /// Only the users whose stored claim has this value.
+    #[arg(long, value_name = "NAME=VALUE")]
+    claim: Option<String>,
     #[command(flatten)]
     paging: Paging,
 }
@@ -31,7 +34,7 @@ pub(crate) struct UserFlags {
 pub(crate) enum UsersCommand {
     /// List users, sorted by name.
     List(UserFlags),
-    /// Show one user.
+    /// Show one user, with its stored claims.
     Show {
         /// User name.
         name: String,
@@ -47,7 +50,7 @@ pub(crate) enum UsersCommand {
         /// Also store a verifier for SCRAM-SHA-256 authentication.
         #[arg(long)]
         scram: bool,
-        /// Store only the groups, for a user of a certificate, a token or a password file.
+        /// Store only groups and claims, for a user of a certificate, a token or a password file.
         #[arg(long, conflicts_with = "scram")]
         no_password: bool,
     },
@@ -75,7 +78,7 @@ pub(crate) enum UsersCommand {
         cancel_timers: bool,
     },
     /// Add and change users from a password file, or from CSV or JSON with the columns `name`,
-    /// `password` or `password_hash`, and `groups`. An interrupted import can be repeated.
+    /// `password` or `password_hash`, `groups` and `claims`. An interrupted import can be repeated.
     Import {
         /// Hash plain passwords with salted SHA-256, not argon2id. Only for random passwords of at
         /// least 20 characters.
@@ -89,7 +92,7 @@ pub(crate) enum UsersCommand {
         #[command(flatten)]
         flags: ImportFlags,
     },
-    /// Write all users with their password hashes and groups.
+    /// Write all users with their password hashes, groups and claims.
     Export(ExportFlags),
 }
 
@@ -201,6 +204,7 @@ fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
     let query = ListQuery {
         filter: flags.filter.clone().unwrap_or_default(),
         group: flags.group.clone().unwrap_or_default(),
+        claim: flags.claim.clone().unwrap_or_default(),
         ..ListQuery::default()
     };
     let head = ["USER", "PASSWORD", "SCRAM", "GROUPS"];
@@ -210,7 +214,12 @@ fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
 fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
     ctl.show(routes::user(name), |user: &UserView| {
         let names = ["user", "password", "scram", "groups"];
-        facts(&names.into_iter().zip(cells(user)).collect::<Vec<_>>())
+        let mut rows: Vec<_> = names.into_iter().zip(cells(user)).collect();
+        for (name, values) in &user.claims {
+            let values: Vec<&str> = values.keys().map(String::as_str).collect();
+            rows.push(("claim", plain(&format!("{name}={}", values.join(",")))));
+        }
+        facts(&rows)
     })?;
     Ok(ExitCode::SUCCESS)
 }

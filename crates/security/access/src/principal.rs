@@ -4,6 +4,8 @@ use core::net::IpAddr;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use claim_values::ClaimValues;
+
 use crate::Certificate;
 use crate::rules::Permissions;
 
@@ -24,6 +26,8 @@ pub struct Principal {
     pub groups: Vec<String>,
     /// Claims of the client's token as text. A list has one value per item.
     pub claims: BTreeMap<String, Vec<String>>,
+    /// The claims that the cluster stores for the user. They replace the token's of the same names.
+    pub stored_claims: Box<[ClaimValues]>,
     /// The client's certificate.
     pub certificate: Option<Arc<Certificate>>,
     /// The `acl` of the client's token or of the authentication service. It precedes all rules.
@@ -41,9 +45,14 @@ impl Principal {
             listener: None,
             groups: Vec::new(),
             claims: BTreeMap::new(),
+            stored_claims: Box::default(),
             certificate: None,
             acl: None,
         }
+    }
+
+    pub(crate) fn stored_claim(&self, name: &str) -> Option<&ClaimValues> {
+        self.stored_claims.iter().find(|claim| claim.name() == name)
     }
 
     /// Creates a client with a user name and no further attributes.

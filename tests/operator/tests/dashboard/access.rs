@@ -54,6 +54,12 @@ async fn users_are_added_after_a_warning_then_grouped_changed_and_deleted() -> R
     let api = Api::at(broker.admin_addr());
     assert_eq!(api.get("/api/v1/users")?["items"][0]["groups"], json!(["family"]));
 
+    page.click("Edit claims").await?;
+    page.fill("name", "pumps").await?;
+    page.fill("added", "pump-7").await?;
+    page.submit("Save").await?;
+    page.expect("pumps: pump-7").await?;
+
     page.click(&format!("Delete {name}")).await?;
     page.submit("Delete").await?;
     assert!(!accepts(&broker, name, "second secret").await);

@@ -91,7 +91,11 @@ impl<S: Stream> Connection<S> {
         if node.auto_subscriptions.is_empty() {
             return;
         }
-        let principal = &access.login.principal;
+        let user = access.user().unwrap_or_default();
+        let principal = &access::Principal {
+            stored_claims: node.cluster.read_access(|state| state.claims().of(user).into()),
+            ..access.login.principal.clone()
+        };
         let groups = node.authenticator.groups(principal);
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let mut filters = Vec::new();

@@ -1,5 +1,6 @@
 //! Wakes idle connections after the cluster's users, rules or bans have changed, so that they check
-//! themselves. Active connections notice a change without this.
+//! themselves. Active connections notice a change without this. A change of users wakes only
+//! their connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,16 +9,29 @@ use crate::node::Node;
 
 /// Connections woken between two pauses: at most 50,000 per second, however often users change.
 const WOKEN_PER_BATCH: usize = 500;
+/// Connections that are searched for each pause, so that frequent changes do not occupy a core.
+const SEARCHED_PER_PAUSE: usize = 10_000;
 const PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) async fn run(node: Arc<Node>) {
     let waking = async {
+        let mut generation = 0;
         loop {
             node.cluster.access_changed().await;
-            for mailboxes in node.registry.newest_first().chunks(WOKEN_PER_BATCH) {
+            let users = std::mem::take(&mut *node.registry.changed_users.lock());
+            let earlier = std::mem::replace(&mut generation, node.cluster.access_generation());
+            // Without access rules, the registry does not know the user of each connection.
+            let concerned = node.registry.select(|facts| match &facts.principal {
+                Some(principal) if earlier == generation => {
+                    principal.user.as_ref().is_some_and(|user| users.contains(user))
+                }
+                _ => true,
+            });
+            for mailboxes in concerned.chunks(WOKEN_PER_BATCH) {
                 mailboxes.iter().for_each(|mailbox| mailbox.wake());
                 tokio::time::sleep(PAUSE).await;
             }
+            tokio::time::sleep(PAUSE * (node.registry.len() / SEARCHED_PER_PAUSE) as u32).await;
         }
     };
     node.stopping.run_until_cancelled(waking).await;

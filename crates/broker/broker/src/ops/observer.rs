@@ -84,6 +84,12 @@ impl Observer for NodeObserver {
         self.outboxes.set(shard);
     }
 
+    fn users_changed(&self, names: Vec<String>) {
+        // Routes leave out the wide subscriptions whose users lacked a value.
+        self.router.renew_routes();
+        self.registry.changed_users.lock().extend(names);
+    }
+
     fn share_member(&self, filter: &str, member: &proto::ShareMember, added: bool) {
         let Ok(parsed) = SubscriptionFilter::parse(filter.into()) else {
             return;

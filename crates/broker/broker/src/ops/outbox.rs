@@ -37,7 +37,7 @@ use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
 use crate::routing::retained_order::{self, RetainedPublish};
 use overtaking::{OrderKeys, Overtaking, lost_shards_change};
-use permission::is_allowed;
+use permission::{is_allowed, needs_lease};
 use stages::{Path, Stage, Stages};
 
 /// A batch with more messages first yields to other tasks, one shard at a time. Afterwards its
@@ -206,6 +206,9 @@ impl OutboxSender<'_> {
             .await;
         self.store_refused(&mut messages, terms.gaps).await?;
         let has_chosen = assign(&node.dispatcher, self.shard, &messages).await?;
+        if needs_lease(node, &messages) {
+            return Err(ProposeError::NoQuorum);
+        }
         // A chosen member without a session does not recognize a repetition.
         let may_mark_later =
             terms.role == RoundRole::Follows && !has_chosen && messages.iter().all(is_harmless_twice);
@@ -341,7 +344,7 @@ fn complete(node: &Node, message: &mut OutboxMessage) {
         }
         OutboxKind::Receipt(event) => *publication = receipt::publication(node, event, publication),
         OutboxKind::Will(_) => node.sender_properties.renew_time(publication),
-        OutboxKind::Plain | OutboxKind::Fired(_) => {}
+        OutboxKind::Plain | OutboxKind::Keyed(_) | OutboxKind::Fired(_) => {}
         OutboxKind::Shared(_) => return,
     }
     if publication.has_zero_expiry && publication.timer.is_none() {
@@ -397,6 +400,7 @@ fn user_of(node: &Node, message: &OutboxMessage) -> Option<String> {
     let publisher = &message.publication.publisher;
     match &message.kind {
         OutboxKind::Fired(timer) => Some(timer.user.clone()),
+        OutboxKind::Keyed(user) => Some(user.to_string()).filter(|user| !user.is_empty()),
         OutboxKind::Presence(event) => Some(event.user.clone()),
         OutboxKind::Will(author) => author.user.clone(),
         _ => Some(node.cluster.sessions().session_info(publisher)?.user),

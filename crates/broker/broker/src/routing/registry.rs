@@ -19,8 +19,8 @@ use bytestring::ByteString;
 use cluster::proto::{ClientsAt, SlowSubscriber};
 use cluster::{Ended, Epoch};
 use config::Protocol;
-use hash_maps::HashMap;
 use hash_maps::quality::RandomState;
+use hash_maps::{HashMap, HashSet};
 use mqtt_codec::ProtocolVersion;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -101,6 +101,8 @@ pub(crate) struct Registry {
     parts: [Mutex<Clients>; 32],
     hasher: RandomState,
     len: AtomicUsize,
+    /// Stored users that have changed since their connections were last woken.
+    pub(crate) changed_users: Mutex<HashSet<String>>,
 }
 
 #[derive(Default, Debug)]
@@ -237,8 +239,17 @@ impl Registry {
 
     /// All connections, the newest first.
     pub(crate) fn newest_first(&self) -> Vec<Arc<Mailbox>> {
-        let mut all = Vec::with_capacity(self.len());
-        self.for_each(|connected| all.push((connected.mailbox.id, Arc::clone(&connected.mailbox))));
+        self.select(|_| true)
+    }
+
+    /// The selected connections, the newest first.
+    pub(crate) fn select(&self, selects: impl Fn(&ConnectionInfo) -> bool) -> Vec<Arc<Mailbox>> {
+        let mut all = Vec::new();
+        self.for_each(|connected| {
+            if selects(&connected.facts) {
+                all.push((connected.mailbox.id, Arc::clone(&connected.mailbox)));
+            }
+        });
         all.sort_unstable_by_key(|(id, _)| Reverse(*id));
         all.into_iter().map(|(_, mailbox)| mailbox).collect()
     }

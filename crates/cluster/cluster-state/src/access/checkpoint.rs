@@ -1,14 +1,15 @@
-//! Checkpoint records of users (`u`), bans (`b`), rules (`r`), earlier rules (`h`), deleted
+//! Checkpoint records of users (`u`), values of claims (`v`), bans (`b`), rules (`r`), earlier rules (`h`), deleted
 //! tenants (`d`) and their summary (`s`). A cluster that never had any writes none, so that older
 //! versions can read its checkpoints.
 
-use cluster_proto::{AccessRecord, EarlierRules, TenantDeletion, UserRecord};
+use cluster_proto::{AccessRecord, ClaimValue, EarlierRules, TenantDeletion, UserRecord};
 use prost::Message;
 
 use super::AccessState;
 use crate::encoding::{Changes, RestoreError, decode, fault, name_of, named};
 
 const USER: u8 = b'u';
+const CLAIM_VALUE: u8 = b'v';
 const BAN: u8 = b'b';
 const RULES: u8 = b'r';
 const EARLIER_RULES: u8 = b'h';
@@ -16,13 +17,22 @@ const DELETION: u8 = b'd';
 const SUMMARY: u8 = b's';
 
 impl AccessState {
-    /// Adds changes since the last checkpoint, with at most `room` users and bans.
+    /// Adds changes since the last checkpoint, with at most `room` users, values and bans.
     pub(crate) fn take_dirty(&mut self, mut room: usize, changes: &mut Changes) {
         while room > 0
             && let Some(name) = self.users.dirty.pop_first()
         {
             let value = self.users.get(&name).map(|user| user.record().encode_to_vec());
             changes.insert(named(USER, &name), value);
+            room -= 1;
+        }
+        while room > 0
+            && let Some(key) = self.users.claims.dirty.pop_first()
+        {
+            changes.insert(
+                named(CLAIM_VALUE, &key),
+                self.claims().records.get(&key).map(encode_value),
+            );
             room -= 1;
         }
         while room > 0
@@ -50,9 +60,9 @@ impl AccessState {
         }
     }
 
-    /// Number of users and bans that changed since the last checkpoint.
+    /// Number of users, values and bans that changed since the last checkpoint.
     pub(crate) fn unsaved(&self) -> usize {
-        self.users.dirty.len() + self.bans.dirty.len()
+        self.users.dirty.len() + self.claims().dirty.len() + self.bans.dirty.len()
     }
 
     /// All records.
@@ -67,7 +77,10 @@ impl AccessState {
         let earlier = earlier.map(|rules| (earlier_key(rules.revision), rules.encode_to_vec()));
         let deleted = self.deletions.by_tenant.iter();
         let deleted = deleted.map(|(tenant, deletion)| (named(DELETION, tenant), deletion.encode_to_vec()));
+        let values = self.claims().records.iter();
+        let values = values.map(|(key, since_ms)| (named(CLAIM_VALUE, key), encode_value(since_ms)));
         users
+            .chain(values)
             .chain(bans)
             .chain(rules)
             .chain(earlier)
@@ -82,6 +95,11 @@ impl AccessState {
                 let user: UserRecord = decode(key, value)?;
                 let groups = user.groups.iter().map(String::as_str);
                 self.users.insert(name_of(key)?, &user.hashes, groups);
+            }
+            Some(&CLAIM_VALUE) => {
+                let value: ClaimValue = decode(key, value)?;
+                let restored = self.users.claims.restore(name_of(key)?, value.since_ms());
+                restored.ok_or_else(|| fault(key, "no user name in the key"))?;
             }
             Some(&BAN) => self.bans.insert(decode(key, value)?),
             Some(&RULES) => self.rules = decode(key, value)?,
@@ -110,6 +128,14 @@ impl AccessState {
         };
         summary.encode_to_vec()
     }
+}
+
+fn encode_value(since_ms: &u64) -> Vec<u8> {
+    let record = ClaimValue {
+        value: String::new(),
+        since_ms: Some(*since_ms),
+    };
+    record.encode_to_vec()
 }
 
 fn earlier_key(revision: u64) -> Vec<u8> {

@@ -3,6 +3,7 @@
 
 mod bans;
 mod checkpoint;
+mod claims;
 mod deletions;
 mod history;
 mod users;
@@ -11,7 +12,10 @@ use std::collections::VecDeque;
 
 use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
 
+use crate::MetaEffect;
 pub use bans::{Bans, outlasts};
+pub use claim_values::{ClaimValues, fits_level};
+pub use claims::Claims;
 use deletions::Deletions;
 use history::History;
 pub use history::VERSIONS_MAX;
@@ -31,6 +35,11 @@ pub mod refusal {
     pub const TOO_MANY_USERS: &str = "a cluster holds at most 2,000,000 users: remove some";
     /// The limit on the groups of a user is reached.
     pub const TOO_MANY_GROUPS: &str = "a user can be in at most 16 groups";
+    /// A limit on the claims of a user is reached.
+    pub const TOO_MANY_VALUES: &str = "a user can have at most 16 claims, with 20,000 values together";
+    /// Values should be removed from a claim that is not stored.
+    pub const NO_CLAIM: &str = "the user has no stored claim of this name, so that of its token counts: \
+                                store the claim with the values that remain";
     /// The limit on bans is reached.
     pub const TOO_MANY_BANS: &str = "a cluster holds at most 100,000 bans: lift some";
 }
@@ -39,6 +48,10 @@ pub mod refusal {
 pub const USERS_MAX: usize = 2_000_000;
 /// Maximum number of groups of one user.
 pub const GROUPS_MAX: usize = 16;
+/// Maximum number of claims of one user.
+pub const CLAIMS_MAX: usize = 16;
+/// Maximum number of values in all claims of one user. They fit into one request of an import.
+pub const VALUES_MAX: usize = 20_000;
 /// Maximum number of bans.
 pub const BANS_MAX: usize = 100_000;
 /// Number of accepted requests whose repetition is recognized.
@@ -63,6 +76,11 @@ impl AccessState {
     /// The users and their groups.
     pub fn users(&self) -> &Users {
         &self.users
+    }
+
+    /// The stored claims of the users.
+    pub fn claims(&self) -> &Claims {
+        &self.users.claims
     }
 
     /// The access rules.
@@ -98,16 +116,23 @@ impl AccessState {
     }
 
     /// Applies all changes of a command or none.
-    pub(crate) fn change(&mut self, command: ChangeAccess) -> Result<(), &'static str> {
+    pub(crate) fn change(
+        &mut self,
+        command: ChangeAccess,
+        effects: &mut Vec<MetaEffect>,
+    ) -> Result<(), &'static str> {
         if self.requests.contains(&command.request) {
             return Ok(());
         }
         self.check(&command)?;
+        effects.push(self.effect_of(&command));
         for change in command.users {
             self.has_passwords |= !change.hashes().is_empty();
+            self.users.claims.change(&change, command.now_ms);
             self.users.change(change);
         }
         for name in &command.removed_users {
+            self.users.claims.delete(name, |_| true);
             self.users.remove(name);
         }
         if let Some(rules) = command.rules {
@@ -138,6 +163,22 @@ impl AccessState {
         self.requests.push_back(command.request);
         self.is_summary_dirty = true;
         Ok(())
+    }
+
+    /// Tells whether a command concerns only the clients of its users. The first password ends
+    /// anonymous access.
+    fn effect_of(&self, command: &ChangeAccess) -> MetaEffect {
+        let has_password = command.users.iter().any(|user| !user.hashes().is_empty());
+        let has_bans = !command.bans.is_empty() || !command.lifted_bans.is_empty();
+        if (has_password && !self.has_passwords)
+            || has_bans
+            || command.rules.is_some()
+            || command.deletion.is_some()
+        {
+            return MetaEffect::AccessChanged;
+        }
+        let changed = command.users.iter().map(|user| &user.name);
+        MetaEffect::UsersChanged(changed.chain(&command.removed_users).cloned().collect())
     }
 
     fn check(&self, command: &ChangeAccess) -> Result<(), &'static str> {

@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use cluster_proto::{Size, UserChange, UserRecord};
 
-use super::{GROUPS_MAX, USERS_MAX, refusal};
+use super::{Claims, GROUPS_MAX, USERS_MAX, refusal};
 
 /// The estimated size of a user. The memory includes the state store's copy.
 const USER: Size = Size::new(200, 600);
+/// The estimated size of a claim, and of each of its values.
+const CLAIM_RECORD: Size = Size::new(200, 400);
 
 /// A user. `Debug` does not show the hashes.
 #[derive(Default)]
@@ -18,6 +20,7 @@ pub struct User {
     hashes: Box<str>,
     /// The user's groups, sorted. All members of a group share one allocation of its name.
     groups: Box<[Arc<str>]>,
+    revision: u64,
 }
 
 impl User {
@@ -29,6 +32,12 @@ impl User {
     /// The user's groups, sorted.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
         self.groups.iter().map(|group| &**group)
+    }
+
+    /// A number above 0 that changes with the user and its claims. It is valid only on this node,
+    /// and only until a snapshot replaces the state.
+    pub fn revision(&self) -> u64 {
+        self.revision
     }
 
     pub(super) fn record(&self) -> UserRecord {
@@ -50,6 +59,8 @@ impl fmt::Debug for User {
 pub struct Users {
     pub(super) by_name: BTreeMap<Box<str>, User>,
     group_sizes: BTreeMap<Arc<str>, usize>,
+    pub(super) claims: Claims,
+    last_revision: u64,
     /// Users that changed since the last checkpoint.
     pub(super) dirty: BTreeSet<String>,
 }
@@ -67,10 +78,10 @@ impl Users {
 
     /// The estimated size of all users.
     pub fn size(&self) -> Size {
-        USER.times(self.count() as u64)
+        USER.times(self.count() as u64) + CLAIM_RECORD.times(self.claims.records.len() as u64)
     }
 
-    /// The estimated size of the users that these changes add.
+    /// The estimated size of the users and values that these changes add.
     pub fn growth(&self, changes: &[UserChange]) -> Size {
         let is_new = |change: &&UserChange| change.exists != Some(true) && self.get(&change.name).is_none();
         let size_of = |change: &UserChange| {
@@ -78,7 +89,15 @@ impl Users {
             // The log has it once, and the state store writes it again and again.
             USER + Size::new(3 * bytes, bytes)
         };
-        changes.iter().filter(is_new).map(size_of).sum()
+        let mut growth = changes.iter().filter(is_new).map(size_of).sum::<Size>();
+        for change in changes {
+            let added = change
+                .claims
+                .iter()
+                .map(|claim| self.claims.added_by(&change.name, claim));
+            growth = growth + CLAIM_RECORD.times(added.sum::<usize>() as u64);
+        }
+        growth
     }
 
     /// Number of groups.
@@ -110,6 +129,7 @@ impl Users {
             if changed_groups(user, change).len() > GROUPS_MAX {
                 return Err(refusal::TOO_MANY_GROUPS);
             }
+            self.claims.check(change)?;
         }
         if count > USERS_MAX {
             return Err(refusal::TOO_MANY_USERS);
@@ -134,7 +154,9 @@ impl Users {
             *entry.or_default() += 1;
             shared
         };
+        self.last_revision += 1;
         let user = User {
+            revision: self.last_revision,
             hashes: hashes.into(),
             groups: groups.into_iter().map(join).collect(),
         };

@@ -77,8 +77,10 @@ pub enum MetaEffect {
         /// The new `MetaState::routes_generation`.
         generation: u64,
     },
-    /// Users, rules, bans or the tenant settings changed.
+    /// Rules, bans or the tenant settings changed, or users in a way that concerns all clients.
     AccessChanged,
+    /// These users were added, changed or removed.
+    UsersChanged(Vec<String>),
     /// A stream or a group was created, changed or deleted.
     StreamsChanged,
     /// A member of a shared subscription was added, changed or removed.
@@ -168,9 +170,9 @@ impl MetaState {
                 self.change_routes(moved, effects)
             }
             Some(Command::ChangeStream(change)) => self.change_stream(change, effects),
-            Some(Command::ChangeAccess(change)) => self
-                .restore_once(change.line, |state| state.access.change(change))
-                .map(|()| effects.push(MetaEffect::AccessChanged)),
+            Some(Command::ChangeAccess(change)) => {
+                self.restore_once(change.line, |state| state.access.change(change, effects))
+            }
             None => Err("the command is empty"),
         };
         if self.routes.generation() != generation {

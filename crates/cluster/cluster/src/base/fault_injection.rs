@@ -58,6 +58,8 @@ flags! {
     no_epochs,
     /// Entries and forwarded messages carry no sequence numbers, so repetitions are not recognized.
     no_numbers,
+    /// A shard does not recognize an idempotency key from an earlier entry.
+    forgets_keys,
     /// The newest proposal is logged first.
     newest_first,
     /// A session is taken over without closing its previous connection.
@@ -129,6 +131,8 @@ flags! {
     leads_silently,
     /// A resumed session loses the subscriptions that the access rules deny.
     deletes_denied,
+    /// A change of users, rules or bans returns before all nodes have applied it.
+    skips_access_barrier,
     /// A resumed session forgets which retained messages it still has to get.
     forgets_retained,
     /// A client's own messages do not wait for its retained ones.

@@ -114,6 +114,8 @@ pub trait Observer: Send + Sync + 'static {
     /// A member of a shared subscription was added, changed or removed. Also called at start for
     /// each existing member.
     fn share_member(&self, filter: &str, member: &ShareMember, added: bool);
+    /// These users were added, changed or removed.
+    fn users_changed(&self, _names: Vec<String>) {}
     /// The client's session was taken over from the connection with this epoch. Close that
     /// connection or an older one with 0x8E.
     fn owner_lost(&self, client: &str, epoch: Epoch);

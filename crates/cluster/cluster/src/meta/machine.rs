@@ -58,9 +58,11 @@ pub(crate) struct Meta {
     applied: watch::Sender<u64>,
     /// Notified when the members or the placement change.
     pub(crate) changed: Notify,
-    /// Counts changes of users, rules and bans.
+    /// Counts changes of access that concern all clients, such as those of rules and bans.
     pub(crate) access_generation: AtomicU64,
-    /// Notified after `access_generation` has changed. For one waiter.
+    /// Counts those, and the changes of single users.
+    pub(crate) users_generation: AtomicU64,
+    /// Notified after `users_generation` has changed. For one waiter.
     pub(crate) access_changed: Notify,
     /// Counts changes of streams.
     pub(crate) streams_generation: AtomicU64,
@@ -139,6 +141,7 @@ impl Meta {
             applied: watch::Sender::new(applied),
             changed: Notify::new(),
             access_generation: AtomicU64::new(0),
+            users_generation: AtomicU64::new(0),
             access_changed: Notify::new(),
             streams_generation: AtomicU64::new(0),
             streams_changed: Notify::new(),
@@ -249,6 +252,10 @@ impl Meta {
                 }
                 MetaEffect::StreamsChanged => self.notify_streams_changed(),
                 MetaEffect::AccessChanged => self.notify_access_changed(),
+                MetaEffect::UsersChanged(names) => {
+                    self.observer.users_changed(names);
+                    self.notify_users_changed();
+                }
                 MetaEffect::ShareMember {
                     filter,
                     member,
@@ -274,6 +281,11 @@ impl Meta {
 
     fn notify_access_changed(&self) {
         self.access_generation.fetch_add(1, Ordering::AcqRel);
+        self.notify_users_changed();
+    }
+
+    fn notify_users_changed(&self) {
+        self.users_generation.fetch_add(1, Ordering::AcqRel);
         self.access_changed.notify_one();
     }
 

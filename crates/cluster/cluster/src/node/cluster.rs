@@ -194,18 +194,20 @@ impl Cluster {
         self.0.meta.read(|state| look(state.access()))
     }
 
-    /// A number that grows after each change of the users, access rules, bans or tenants on this
-    /// node.
+    /// A number that grows after each change on this node that concerns all clients: of the access
+    /// rules, bans or tenants, and with the first password.
     pub fn access_generation(&self) -> u64 {
-        self.0
-            .meta
-            .group
-            .machine
-            .access_generation
-            .load(Ordering::Acquire)
+        let meta = &self.0.meta.group.machine;
+        meta.access_generation.load(Ordering::Acquire)
     }
 
-    /// Returns when `access_generation` has changed since the last call. For one task only.
+    /// A number that grows after `access_generation`, and after each change of a user.
+    pub fn users_generation(&self) -> u64 {
+        let meta = &self.0.meta.group.machine;
+        meta.users_generation.load(Ordering::Acquire)
+    }
+
+    /// Returns when `users_generation` has changed since the last call. For one task only.
     pub async fn access_changed(&self) {
         self.0.meta.group.machine.access_changed.notified().await;
     }

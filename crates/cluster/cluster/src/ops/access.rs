@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_proto::{ChangeAccess, meta_command::Command};
 
 use super::Ops;
-use crate::base::ProposeError;
+use crate::base::{ProposeError, fault};
 use crate::room::Resource;
 use crate::time::Clock;
 
@@ -37,6 +37,11 @@ impl Ops {
         reason = "users belong to no quota, and need only room"
     )]
     pub async fn change_access(&self, mut change: ChangeAccess) -> Result<(), ChangeError> {
+        let has_claims = change.users.iter().any(|user| !user.claims.is_empty());
+        if has_claims && !self.meta.uses_protocol(cluster_state::protocol::STORED_CLAIMS) {
+            let reason = "claims can be stored once all nodes run version 0.8.0: finish the upgrade";
+            return Err(ChangeError::Refused(reason.to_owned()));
+        }
         // Passwords can still be changed, and access taken away, while the cluster is full.
         let growth = self
             .meta
@@ -59,6 +64,7 @@ impl Ops {
         if !response.accepted {
             return Err(ChangeError::Refused(response.reason));
         }
+        fault!(self.local.config.faults, skips_access_barrier => return Ok(()));
         Ok(self
             .routes
             .barrier

@@ -32,6 +32,12 @@ export function users(page, query) {
         'aria-label': 'Exact group name',
         value: query.group,
       }),
+      input('claim', {
+        type: 'search',
+        placeholder: 'Claim, as pumps=pump-7',
+        'aria-label': 'Claim and value',
+        value: query.claim,
+      }),
     ],
     columns: [
       ['User', (user) => mono(user.name), 'text'],
@@ -40,12 +46,14 @@ export function users(page, query) {
         (user) => user.groups.length > 0 && h('span', { class: 'chips' }, user.groups.map(groupChip)),
         'wide',
       ],
+      ['Claims', (user) => Object.entries(user.claims).map(claimSummary).join('; '), 'soft'],
       ['Password', (user) => [user.hash, user.scram && 'SCRAM'].filter(Boolean).join(', ') || 'none', 'soft'],
       [
         '',
         (user) => [
           link('Clients', 'clients', { user: user.name }),
           mayWrite() && [
+            button('Edit claims', change(editClaims, user)),
             iconButton('edit', `Edit ${user.name}`, change(editUser, user)),
             iconButton('remove', `Delete ${user.name}`, change(deleteUser, user)),
           ],
@@ -83,6 +91,11 @@ export function userPath(name) {
 
 function groupChip(group) {
   return h('a', { class: 'pill info', href: `#/users${queryString({ group })}` }, group);
+}
+
+function claimSummary([name, dates]) {
+  const values = Object.keys(dates);
+  return `${name}: ${values.length > 0 && values.length <= 3 ? values.join(', ') : counted(values.length, 'value')}`;
 }
 
 async function firstPasswordWarning() {
@@ -158,6 +171,32 @@ async function editUser(user) {
       ask(userPath(user.name), { method: 'PUT', body: changesOf(values, user) }).then(
         () => `Saved ${user.name}`,
       ),
+  });
+}
+
+function editClaims(user) {
+  const lines = (text) =>
+    text
+      .split('\n')
+      .map((line) => line.trim())
+      .filter(Boolean);
+  const present = Object.entries(user.claims).map(([name, dates]) => `${name}: ${Object.keys(dates).join(', ')}`);
+  return dialog({
+    title: `Claims of ${user.name}`,
+    text: 'A stored claim replaces the claim of that name in tokens, even without values.',
+    content: [
+      present.length > 0 && field('Now', 'w6', h('textarea', { readonly: true, value: present.join('\n') })),
+      field('Claim', 'w6', input('name', { required: true, value: Object.keys(user.claims)[0] })),
+      field('Add values', 'w6', h('textarea', { name: 'added', spellcheck: 'false' }), 'One in each line.'),
+      field('Remove values', 'w6', h('textarea', { name: 'removed', spellcheck: 'false' }), 'One in each line.'),
+    ],
+    verb: 'Save',
+    async submit({ name, added, removed }) {
+      const claim = name.trim();
+      const body = { add_claims: { [claim]: lines(added) }, remove_claims: { [claim]: lines(removed) } };
+      await ask(userPath(user.name), { method: 'PUT', body });
+      return `Saved ${user.name}`;
+    },
   });
 }
 

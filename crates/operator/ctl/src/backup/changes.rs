@@ -104,6 +104,11 @@ fn entry_of(section: Section, item: &Value) -> Option<(String, u64)> {
     };
     let mut hasher = DefaultHasher::new();
     keys.iter().for_each(|key| item[key].hash(&mut hasher));
+    // A restore leaves the dates of the values that a user has.
+    for (claim, values) in item["claims"].as_object().into_iter().flatten() {
+        let values = values.as_object().into_iter().flat_map(|values| values.keys());
+        (claim, values.collect::<Vec<_>>()).hash(&mut hasher);
+    }
     Some((name.to_owned(), hasher.finish()))
 }
 

@@ -76,6 +76,7 @@ impl AutoSubscription {
         let filters = self.topics.fill_each(principal, Effect::Allow);
         filters
             .iter()
+            .flat_map(|(filter, lookups)| lookups.expand(filter))
             .map(|filter| format!("{}{filter}", self.share))
             .collect()
     }

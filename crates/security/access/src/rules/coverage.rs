@@ -23,6 +23,8 @@ pub(super) fn allows_part(rules: &[Filled], filter: &TopicFilter) -> bool {
     for rule in rules {
         match (rule.effect, common(&rule.filter, filter)) {
             (_, None) => {}
+            (Effect::Deny, _) if !rule.lookups.match_all(filter.as_str()) => {}
+            (Effect::Allow, _) if !rule.lookups.match_part(filter.as_str()) => {}
             (Effect::Deny, Some(_)) => denied.push(&rule.filter),
             (Effect::Allow, Some(common)) if matches_undenied_topic(&common, &denied) => return true,
             (Effect::Allow, Some(_)) => {}

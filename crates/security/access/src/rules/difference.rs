@@ -30,16 +30,21 @@ pub fn lost_topics(
     let lists: [fn(&Permissions) -> &[Filled]; 2] = [|rules| &rules.publish, |rules| &rules.subscribe];
     lists.map(|list| {
         let [before, after] = [before, after].map(|permissions| match permissions.map(list) {
-            Some(rules) => rules.iter().map(|rule| (rule.effect, &rule.filter)).collect(),
-            None => vec![(Effect::Allow, &all)],
+            Some(rules) => rules.iter().flat_map(expanded).collect(),
+            None => vec![(Effect::Allow, all.clone())],
         });
         lost(&before, &after, count_max, is_late)
     })
 }
 
+fn expanded(rule: &Filled) -> impl Iterator<Item = (Effect, TopicFilter)> {
+    let filters = rule.lookups.expand(&rule.filter);
+    filters.into_iter().map(|filter| (rule.effect, filter))
+}
+
 fn lost(
-    before: &[(Effect, &TopicFilter)],
-    after: &[(Effect, &TopicFilter)],
+    before: &[(Effect, TopicFilter)],
+    after: &[(Effect, TopicFilter)],
     count_max: usize,
     is_late: &dyn Fn() -> bool,
 ) -> Vec<Topics> {
@@ -49,10 +54,10 @@ fn lost(
     let mut found = Vec::new();
     for (_, scope) in changed.into_iter().flatten().take_while(|_| !is_late()) {
         let [before, mut after] = [before, after].map(|rules| {
-            let within = |(effect, filter): &(Effect, &TopicFilter)| Some((*effect, common(filter, scope)?));
+            let within = |(effect, filter): &(Effect, TopicFilter)| Some((*effect, common(filter, scope)?));
             rules.iter().filter_map(within).collect::<Vec<_>>()
         });
-        after.push((Effect::Deny, (*scope).clone()));
+        after.push((Effect::Deny, scope.clone()));
         for (allowed, denied_earlier) in deciding(&before, Effect::Allow) {
             for (denied, allowed_earlier) in deciding(&after, Effect::Deny) {
                 if found.len() == count_max || is_late() {

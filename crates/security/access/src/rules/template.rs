@@ -4,12 +4,15 @@
 //! that begin with `$`.
 
 use bytestring::ByteString;
+use claim_values::{ClaimValues, fits_level};
 use mqtt_topic::TopicFilter;
 
 use super::Effect;
+use super::lookup::{Lookup, Lookups, Place};
 use crate::Principal;
 
-/// Maximum number of filters that one template gives for claims with several values.
+/// Maximum number of filters that one template gives for the claims of a token. Longer lists are
+/// looked up.
 const FILTERS_MAX: usize = 256;
 
 /// One value for each claim that has several, by name.
@@ -47,9 +50,11 @@ pub(super) enum Style {
 /// The result of filling in a topic level.
 enum Filled {
     Text(String),
+    /// The level has a stored claim, or a long list.
+    Lookup(Lookup),
     /// The client does not have the name.
     Missing,
-    /// The name contains a character that a topic level cannot have, or there are too many names.
+    /// The name contains a character that a topic level cannot have, or the level has two lists.
     Unfit,
 }
 
@@ -89,16 +94,16 @@ impl Template {
         })
     }
 
-    /// The filters for a client: one for each value of a claim that has several. There are none if
-    /// the rule does not apply to the client.
-    pub(super) fn fill_each(&self, principal: &Principal, effect: Effect) -> Vec<TopicFilter> {
+    /// The filters for a client: one for each value of a token's claim that has several. A level
+    /// that is looked up is `+`. There are none if the rule does not apply to the client.
+    pub(super) fn fill_each(&self, principal: &Principal, effect: Effect) -> Vec<(TopicFilter, Lookups)> {
         let choices = self.choices(principal);
         let fill = |choice: &Choice<'_>| self.fill(principal, effect, choice);
         choices.iter().filter_map(fill).collect()
     }
 
     /// All combinations of the values of claims. A claim that would give too many is left out,
-    /// which makes it unfit.
+    /// as is a stored one.
     fn choices<'a>(&'a self, principal: &'a Principal) -> Vec<Choice<'a>> {
         let mut choices = vec![Choice::new()];
         let Self::Places(levels) = self else {
@@ -108,7 +113,8 @@ impl Template {
             let Part::Claim(name) = part else { continue };
             let values = principal.claims.get(name).map_or(&[][..], Vec::as_slice);
             let is_chosen = choices[0].iter().any(|(chosen, _)| chosen == name);
-            if is_chosen || values.len() < 2 || choices.len() * values.len() > FILTERS_MAX {
+            let is_stored = principal.stored_claim(name).is_some();
+            if is_chosen || is_stored || values.len() < 2 || choices.len() * values.len() > FILTERS_MAX {
                 continue;
             }
             let with_each = |choice: Choice<'a>| {
@@ -120,18 +126,28 @@ impl Template {
         choices
     }
 
-    fn fill(&self, principal: &Principal, effect: Effect, choice: &[(&str, &str)]) -> Option<TopicFilter> {
+    fn fill(
+        &self,
+        principal: &Principal,
+        effect: Effect,
+        choice: &[(&str, &str)],
+    ) -> Option<(TopicFilter, Lookups)> {
         let levels = match self {
-            Self::Fixed(filter) => return Some(filter.clone()),
+            Self::Fixed(filter) => return Some((filter.clone(), Lookups::default())),
             Self::Places(levels) => levels,
         };
         let mut text = String::new();
+        let mut lookups = Vec::new();
         for (index, level) in levels.iter().enumerate() {
             if index > 0 {
                 text.push('/');
             }
-            match fill_level(level, index == 0, principal, choice) {
+            match fill_level(level, index, principal, effect, choice) {
                 Filled::Text(level) => text.push_str(&level),
+                Filled::Lookup(lookup) => {
+                    text.push('+');
+                    lookups.push(lookup);
+                }
                 Filled::Missing => return None,
                 Filled::Unfit if effect == Effect::Allow => return None,
                 // The filter to be denied cannot be written, so a wider one is denied.
@@ -141,7 +157,7 @@ impl Template {
                 }
             }
         }
-        TopicFilter::parse(text.into()).ok()
+        Some((TopicFilter::parse(text.into()).ok()?, Lookups(lookups.into())))
     }
 
     /// Like `fill_each`, for a client that has disconnected: unknown names become wildcards. Also
@@ -150,7 +166,7 @@ impl Template {
         let is_known = |part: &Part| !matches!(part, Part::CommonName | Part::Claim(_));
         let levels = match self {
             Self::Places(levels) if !levels.iter().flatten().all(is_known) => levels,
-            _ => return Some((self.fill(principal, effect, &[])?, true)),
+            _ => return Some((self.fill(principal, effect, &[])?.0, true)),
         };
         let any = |level: &Vec<Part>| {
             if level.iter().all(is_known) {
@@ -160,7 +176,7 @@ impl Template {
             }
         };
         let widened = Self::Places(levels.iter().map(any).collect());
-        Some((widened.fill(principal, effect, &[])?, false))
+        Some((widened.fill(principal, effect, &[])?.0, false))
     }
 
     fn has_places(&self) -> bool {
@@ -192,10 +208,51 @@ fn text_part(text: &str) -> Part {
     Part::Text(text.to_owned())
 }
 
-fn fill_level(level: &[Part], is_first: bool, principal: &Principal, choice: &[(&str, &str)]) -> Filled {
+/// The values of a claim that is looked up: a stored one, or a list of the token that `choice`
+/// lacks. A list with an unfit value is left out of a denial, which makes the level unfit.
+fn looked_up(
+    name: &str,
+    principal: &Principal,
+    effect: Effect,
+    choice: &[(&str, &str)],
+) -> Option<ClaimValues> {
+    if let Some(stored) = principal.stored_claim(name) {
+        return Some(stored.clone());
+    }
+    let values = principal.claims.get(name)?;
+    if values.len() < 2 || choice.iter().any(|(chosen, _)| *chosen == name) {
+        return None;
+    }
+    let claim = ClaimValues::new(name);
+    for value in values {
+        if fits_level(value) {
+            claim.insert(value, 0);
+        } else if effect == Effect::Deny {
+            return None;
+        }
+    }
+    Some(claim)
+}
+
+fn fill_level(
+    level: &[Part],
+    index: usize,
+    principal: &Principal,
+    effect: Effect,
+    choice: &[(&str, &str)],
+) -> Filled {
     let mut text = String::new();
     let mut is_filled = false;
+    let mut list = None;
     for part in level {
+        if let Part::Claim(name) = part
+            && let Some(claim) = looked_up(name, principal, effect, choice)
+        {
+            if list.replace((claim, std::mem::take(&mut text))).is_some() {
+                return Filled::Unfit;
+            }
+            continue;
+        }
         let value = match part {
             Part::Text(part) => {
                 text.push_str(part);
@@ -223,12 +280,20 @@ fn fill_level(level: &[Part], is_first: bool, principal: &Principal, choice: &[(
         };
         match value {
             None => return Filled::Missing,
-            Some(value) if value.is_empty() || value.contains(['/', '+', '#', '\0']) => return Filled::Unfit,
+            Some(value) if !fits_level(value) => return Filled::Unfit,
             Some(value) => text.push_str(value),
         }
         is_filled = true;
     }
-    if is_first && is_filled && text.starts_with('$') && !starts_with_dollar(level) {
+    if let Some((claim, before)) = list {
+        let place = Place::Level {
+            index,
+            before,
+            after: text,
+        };
+        return Filled::Lookup(Lookup { claim, place });
+    }
+    if index == 0 && is_filled && text.starts_with('$') && !starts_with_dollar(level) {
         return Filled::Unfit;
     }
     Filled::Text(text)
@@ -313,7 +378,7 @@ mod tests {
     fn filled(text: &str, principal: &Principal, effect: Effect) -> Option<String> {
         let template = Template::parse(text, Style::Own).unwrap();
         let filters = template.fill_each(principal, effect);
-        let filters: Vec<&str> = filters.iter().map(TopicFilter::as_str).collect();
+        let filters: Vec<&str> = filters.iter().map(|(filter, _)| filter.as_str()).collect();
         Some(filters.join(" ")).filter(|all| !all.is_empty())
     }
 
@@ -389,7 +454,8 @@ mod tests {
         for (text, allowed, denied) in [
             ("t/${claim.a}/${claim.a}", Some("t/1/1 t/2/2"), "t/1/1 t/2/2"),
             ("${claim.a}/${claim.b}", Some("1/x 2/x"), "1/x 1/# 2/x 2/#"),
-            ("t/${claim.long}/u", None, "t/#"),
+            ("t/${claim.long}/u", Some("t/+/u"), "t/+/u"),
+            ("t/${claim.long}-${claim.long}", None, "t/#"),
         ] {
             assert_eq!(filled(text, &many, Effect::Allow).as_deref(), allowed);
             assert_eq!(filled(text, &many, Effect::Deny).as_deref(), Some(denied));

@@ -124,9 +124,9 @@ impl GateState {
         }
     }
 
-    pub(super) fn with_stored_groups<'a>(&self, principal: &'a Principal) -> Cow<'a, Principal> {
+    pub(super) fn with_stored_attributes<'a>(&self, principal: &'a Principal) -> Cow<'a, Principal> {
         if self.scope.users {
-            self.stored.with_groups(principal)
+            self.stored.complete(principal)
         } else {
             Cow::Borrowed(principal)
         }

@@ -66,18 +66,19 @@ impl Stored {
         PasswordFile::of_users(users.iter().map(|(name, hashes)| (&**name, &**hashes)), secret)
     }
 
-    /// The principal with the stored groups of its user added.
-    pub(super) fn with_groups<'a>(&self, principal: &'a Principal) -> Cow<'a, Principal> {
-        let mut with_groups = Cow::Borrowed(principal);
+    /// The principal with the stored groups and claims of its user added.
+    pub(super) fn complete<'a>(&self, principal: &'a Principal) -> Cow<'a, Principal> {
+        let mut completed = Cow::Borrowed(principal);
         self.read(|state| {
-            if let Some(user) = principal.user.as_ref().and_then(|name| state.users().get(name)) {
-                with_groups
-                    .to_mut()
-                    .groups
-                    .extend(user.groups().map(str::to_owned));
+            if let Some(name) = &principal.user
+                && let Some(user) = state.users().get(name)
+            {
+                let principal = completed.to_mut();
+                principal.groups.extend(user.groups().map(str::to_owned));
+                principal.stored_claims = state.claims().of(name).into();
             }
         });
-        with_groups
+        completed
     }
 
     /// The current rules. They are parsed once for each revision.

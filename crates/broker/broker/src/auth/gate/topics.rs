@@ -41,7 +41,7 @@ impl GateState {
     /// Whether every denial for this client comes from the service. Its login then does not depend
     /// on `superuser_url`, since each denial can repeat that question.
     pub(super) fn only_service_denies(&self, principal: &Principal) -> bool {
-        let principal = self.with_stored_groups(principal);
+        let principal = self.with_stored_attributes(principal);
         let sources = [self.policy.load().rules.clone(), self.stored_rules()];
         self.auth.http.checks_all_topics()
             && !sources

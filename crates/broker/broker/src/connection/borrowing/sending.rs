@@ -113,7 +113,7 @@ impl Borrowing {
         stored: &Publication,
     ) {
         let membership = &mut self.memberships[index];
-        let Some(delivery) = delivery_of(client, membership, stored) else {
+        let Some(delivery) = delivery_of(client, membership, &loan, stored) else {
             return membership.end(&loan, LoanOutcome::Declined);
         };
         if loan.is_repeated {
@@ -166,6 +166,7 @@ fn refusal_text(puback: &Acknowledgement) -> String {
 pub(super) fn delivery_of(
     client: &Client,
     membership: &Membership,
+    loan: &Loan,
     stored: &Publication,
 ) -> Option<Delivery> {
     let message = from_stored(stored)?;
@@ -192,6 +193,12 @@ pub(super) fn delivery_of(
         share: None,
     });
     let delivery = delivery.filter(|delivery| client.may_receive(delivery))?;
+    if client
+        .access
+        .is_before_value(delivery.publication.topic(), loan.record.stored_at_ms)
+    {
+        return None;
+    }
     match membership.reader {
         Some(_) => super::joining::with_reader_topic(client, &membership.name, delivery),
         None => Some(delivery),

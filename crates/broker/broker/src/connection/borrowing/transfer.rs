@@ -119,7 +119,7 @@ impl Borrowing {
             && let Some((loan, stored, shard)) = passed.take_next(membership)?
         {
             bytes += stored.topic.len() + stored.payload.len();
-            let delivery = delivery_of(client, membership, &stored);
+            let delivery = delivery_of(client, membership, &loan, &stored);
             let Some(delivery) = delivery.filter(|delivery| client.session.accepts_size(delivery)) else {
                 membership.end(&loan, LoanOutcome::Declined);
                 continue;

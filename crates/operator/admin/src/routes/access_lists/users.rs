@@ -1,5 +1,7 @@
 //! Users and their groups.
 
+use std::collections::BTreeMap;
+
 use access::password::PasswordHash;
 use access_lists::users;
 use anyhow::ensure;
@@ -7,8 +9,8 @@ use api::{GroupView, ListPage, ListQuery, RemovalQuery, UserPage, UserRequest, U
 use axum::Extension;
 use axum::extract::{ConnectInfo, Path};
 use axum::response::NoContent;
-use cluster::access::{AccessState, User, refusal};
-use cluster::proto::ChangeAccess;
+use cluster::access::{AccessState, ClaimValues, User, refusal};
+use cluster::proto::{ChangeAccess, ClaimChange};
 use cluster::shown_user;
 use tracing::info;
 
@@ -22,6 +24,10 @@ use crate::scope::Scope;
 
 /// A tenant adds no more users itself, since all tenants share the cluster's limit.
 const TENANT_USERS_MAX: usize = 20_000;
+/// Nor does it add more values of claims, which all nodes hold in memory.
+const TENANT_VALUES_MAX: usize = 200_000;
+/// Values of one claim that a line of the audit log names.
+const AUDITED_MAX: usize = 20;
 
 pub(crate) async fn users(
     scope: Scope,
@@ -32,6 +38,11 @@ pub(crate) async fn users(
     Query(query): Query<ListQuery>,
 ) -> Reply<UserPage> {
     scope.forbid(query.hashes, "read password hashes")?;
+    if !query.claim.is_empty() && !query.claim.contains('=') {
+        return Err(AdminError::invalid(
+            "write the claim as NAME=VALUE, such as pumps=pump-7",
+        ));
+    }
     if query.hashes {
         permit_hashes(&granted, peer)?;
     }
@@ -47,14 +58,24 @@ pub(super) fn list(lists: &Lists, prefix: &str, query: &ListQuery) -> UserPage {
         } else {
             users_after(state, prefix, "").count()
         };
+        let candidates: Box<dyn Iterator<Item = _>> = match query.claim.split_once('=') {
+            None => Box::new(users_after(state, prefix, &query.after)),
+            Some((claim, value)) => {
+                let holders = state.claims().holders(claim, value, prefix.max(&query.after));
+                let holders = holders.take_while(|name| name.starts_with(prefix));
+                Box::new(holders.filter_map(|name| Some((name, users.get(name)?))))
+            }
+        };
         let page = page(
-            users_after(state, prefix, &query.after),
+            candidates,
             total,
             query,
             |name, user| {
                 let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
-                (is_member && name.contains(&query.filter)).then(|| user_view(name, user, query.hashes))
+                (is_member && name.contains(&query.filter))
+                    .then(|| user_view(lists, state, name, user, query.hashes))
             },
+            |user| user.claims.values().map(BTreeMap::len).sum(),
         );
         UserPage {
             enabled: state.has_passwords(),
@@ -85,7 +106,7 @@ pub(crate) async fn user(
 fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
     let user = lists
         .cluster
-        .read_access(|state| Some(user_view(name, state.users().get(name)?, false)));
+        .read_access(|state| Some(user_view(lists, state, name, state.users().get(name)?, false)));
     user.ok_or_else(|| AdminError::NotFound(refusal::NO_USER.to_owned()))
 }
 
@@ -134,7 +155,20 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
     });
     let replaces_groups = user.groups.as_ref().is_some_and(|groups| *groups != present);
     let adds_or_removes = !user.add_groups.is_empty() || !user.remove_groups.is_empty();
-    scope.check_groups(&operator, replaces_groups || adds_or_removes)?;
+    let changes_claims = user.claims.is_some()
+        || !user.add_claims.is_empty()
+        || !user.remove_claims.is_empty()
+        || !user.delete_claims.is_empty();
+    scope.check_groups(&operator, replaces_groups || adds_or_removes || changes_claims)?;
+    let prefix = scope.user_prefix(&operator)?;
+    if !prefix.is_empty() && user.given_count() > 0 {
+        let stored: usize = operator.cluster().read_access(|state| {
+            let claims = users_after(state, &prefix, "").flat_map(|(name, _)| state.claims().of(name));
+            claims.map(ClaimValues::count).sum()
+        });
+        let what = format!("give a tenant's users more than {TENANT_VALUES_MAX} values of claims");
+        scope.forbid(stored + user.given_count() > TENANT_VALUES_MAX, &what)?;
+    }
     // A costly hash would occupy the threads that all logins share.
     scope.forbid(user.password_hash.is_some(), "set a hash: send the password")?;
     let needs_login =
@@ -147,7 +181,9 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
 
 /// Changes a user that `exists`, or adds one that does not.
 async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool) -> Changed {
-    let had_scram = find(lists, &user.name).is_ok_and(|old| old.scram);
+    let had_scram = lists
+        .cluster
+        .read_access(|state| state.users().get(&user.name).is_some_and(has_scram));
     let tenant = cluster::TenantKey::of(scope.tenant().map(|space| space.name()));
     let change = on_worker_for(tenant, move || {
         users::check(&user)?;
@@ -167,8 +203,21 @@ async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool
         })
         .await?;
     info!(target: "audit", event = if exists { "user changed" } else { "user added" },
-        user = ?change.name, new_password = change.hashes.is_some(), joins = ?change.joins);
+        user = ?change.name, new_password = change.hashes.is_some(), joins = ?change.joins,
+        claims = ?change.claims.iter().map(describe).collect::<Vec<_>>(), deleted_claims = ?change.deleted_claims);
     Ok(changed)
+}
+
+/// A change of a claim for the audit log, with its first values.
+fn describe(change: &ClaimChange) -> String {
+    let sign = if change.removes_others { '=' } else { '+' };
+    let added = change.added.iter().map(|added| format!(" {sign}{}", added.value));
+    let values = change
+        .removed
+        .iter()
+        .map(|value| format!(" -{value}"))
+        .chain(added);
+    format!("{}:{}", change.name, values.take(AUDITED_MAX).collect::<String>())
 }
 
 pub(crate) async fn remove_user(
@@ -234,23 +283,45 @@ pub(crate) async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json
     Json(lists.cluster.read_access(|state| {
         let groups = state.users().groups_after(&query.after);
         let total = state.users().group_count();
-        page(groups, total, &query, |name, members| {
-            name.contains(&query.filter).then(|| GroupView {
-                name: name.to_owned(),
-                members,
-            })
-        })
+        page(
+            groups,
+            total,
+            &query,
+            |name, members| {
+                name.contains(&query.filter).then(|| GroupView {
+                    name: name.to_owned(),
+                    members,
+                })
+            },
+            |_| 0,
+        )
     }))
 }
 
-fn user_view(name: &str, user: &User, with_hashes: bool) -> UserView {
+fn hashes_of(user: &User) -> impl Iterator<Item = PasswordHash> {
     let hashes = user.hashes().into_iter().flat_map(|hashes| hashes.split(' '));
-    let hashes: Vec<PasswordHash> = hashes.flat_map(PasswordHash::parse).collect();
+    hashes.flat_map(PasswordHash::parse)
+}
+
+fn has_scram(user: &User) -> bool {
+    hashes_of(user).any(|hash| matches!(hash, PasswordHash::Scram(_)))
+}
+
+fn user_view(lists: &Lists, state: &AccessState, name: &str, user: &User, with_hashes: bool) -> UserView {
+    let clock = lists.cluster.clock();
+    let dated = |(value, since_ms)| (value, clock.date_of(since_ms).unix_ms());
+    let claim = |claim: &ClaimValues| {
+        (
+            claim.name().to_owned(),
+            claim.to_vec().into_iter().map(dated).collect(),
+        )
+    };
     UserView {
         name: name.to_owned(),
         groups: user.groups().map(str::to_owned).collect(),
-        hash: hashes.first().map(|hash| hash.algorithm().to_owned()),
-        scram: hashes.iter().any(|hash| matches!(hash, PasswordHash::Scram(_))),
+        claims: state.claims().of(name).iter().map(claim).collect(),
+        hash: hashes_of(user).next().map(|hash| hash.algorithm().to_owned()),
+        scram: has_scram(user),
         password_hash: user.hashes().filter(|_| with_hashes).map(str::to_owned),
     }
 }

@@ -85,9 +85,10 @@ impl Permissions {
             if filters.is_empty() && entry.effect == Effect::Deny {
                 return Err(format!("the client has no value for a placeholder in `{text}`"));
             }
-            for filter in filters {
+            for (filter, lookups) in filters {
                 let filled = |retain| Filled {
                     in_acl: true,
+                    lookups: lookups.clone(),
                     modes: entry.modes(retain),
                     is_literal: style == Style::Literal && filter.has_wildcards(),
                     ..Filled::new(entry.effect, entry.position, filter.clone())
