@@ -42,3 +42,13 @@ pub use process::Process;
 pub use program::{built_program, flotilla, program};
 pub use users::{Scram, passwd};
 pub use wait::wait_for;
+
+/// Lets this process open as many files as it may, for a test with thousands of connections.
+pub fn raise_files_limit() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // A test that lacks files fails when it opens them.
+    let _ = setrlimit(Resource::Nofile, limit);
+}

@@ -8,7 +8,9 @@ use tokio::net::TcpStream;
 
 use crate::support::{CLOSED_TIMEOUT, Scene, all_closed, crowd};
 
-/// More connections than the listener accepts at a time.
+/// The connections that the listener keeps at a time.
+const CONNECTIONS_MAX: usize = 4352;
+/// The connections of each kind.
 const CROWD: usize = 300;
 
 /// Checks the liveness probe. If it failed, an orchestrator would restart the node.
@@ -20,11 +22,14 @@ fn is_alive(scene: &Scene) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_and_slow_requests_do_not_block_the_admin_listener() -> Result<()> {
+    harness::raise_files_limit();
     let mut scene = Scene::begin("").await?;
     let address = scene.broker.admin_addr();
     let mut streams = crowd(address, CROWD, b"").await?;
     is_alive(&scene)?;
     streams.append(&mut crowd(address, CROWD, b"GET /metrics HTTP/1.1\r\nHost: ").await?);
+    is_alive(&scene)?;
+    streams.append(&mut crowd(address, CONNECTIONS_MAX - CROWD, b"").await?);
     is_alive(&scene)?;
     // These requests are answered, and their connections stay open.
     streams.append(&mut crowd(address, CROWD, b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").await?);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, number_from_env};
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpSocket;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,10 +30,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Size of the fleet, reduced if this process may not open that many files.
 fn fleet() -> Result<usize> {
     let wanted = number_from_env("FLOTILLA_STORM_CLIENTS")?.unwrap_or(FLEET);
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    // If the limit cannot be raised, the fleet is smaller.
-    let _ = setrlimit(Resource::Nofile, limit);
+    harness::raise_files_limit();
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     Ok(files.saturating_sub(FILES_APART).clamp(1, wanted) as usize)
 }

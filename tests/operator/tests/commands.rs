@@ -13,7 +13,7 @@ const CONFIG: &str = "[mqtt]\nreceipts = ['doors/#']\ndelayed_messages = true\n"
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// Runs `flotilla ctl`, expects an exit code and a text, and returns the output.
-fn expect(admin: SocketAddr, line: &str, code: i32, text: &str) -> Result<String> {
+pub(crate) fn expect(admin: SocketAddr, line: &str, code: i32, text: &str) -> Result<String> {
     let output = harness::flotilla(admin)?
         .arg("ctl")
         .args(line.split(' '))
@@ -26,7 +26,7 @@ fn expect(admin: SocketAddr, line: &str, code: i32, text: &str) -> Result<String
     Ok(said)
 }
 
-async fn subscriber(node: SocketAddr, options: ConnectOptions, filter: &str) -> Result<Client> {
+pub(crate) async fn subscriber(node: SocketAddr, options: ConnectOptions, filter: &str) -> Result<Client> {
     let mut client = Client::connect(node, options.persistent()).await?;
     client.subscribe(filter, 1).await?;
     Ok(client)

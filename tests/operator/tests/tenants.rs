@@ -200,6 +200,7 @@ async fn quotas_change_with_a_reload(cluster: &Cluster) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_waits_for_receipts_although_another_has_taken_all_places() -> Result<()> {
+    harness::raise_files_limit();
     let broker = Broker::with_config(CONFIG)?;
     let admin = broker.admin_addr();
     ctl(admin, "users add acme.ida", PASSWORD)?;
@@ -214,7 +215,7 @@ async fn a_tenant_waits_for_receipts_although_another_has_taken_all_places() -> 
         let message = json!({"topic": format!("{tenant}/doors/1"), "qos": 1, "wait_ms": 60_000});
         Api::at(admin).ask("POST", "/api/v1/publish", Some(&message))
     };
-    let waiting: Vec<_> = (0..128)
+    let waiting: Vec<_> = (0..4096)
         .map(|_| std::thread::spawn(move || command("acme")))
         .collect();
     let queued = || {
@@ -222,7 +223,7 @@ async fn a_tenant_waits_for_receipts_although_another_has_taken_all_places() -> 
             .get("/api/v1/tenants/acme")
             .map(|acme| acme["queued"]["messages"].clone())
     };
-    wait_for(async || queued().is_ok_and(|count| count == 128), LIMIT).await?;
+    wait_for(async || queued().is_ok_and(|count| count == 4096), LIMIT).await?;
     ensure!(command("acme")?.status == 503);
     ensure!(command("globex")?.status == 200);
     wait_for(

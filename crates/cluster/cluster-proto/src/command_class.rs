@@ -56,6 +56,7 @@ impl Command {
             }
             Self::Append(append) => (Offered(&append.publication), Plain, Owners),
             Self::Inbound(inbound) => (Kept(&inbound.publication), Plain, Owners),
+            Self::PublishOnce(publish) => (Kept(&publish.publication), Detailed, Owners),
             Self::KeepBody(keep) => (Kept(&keep.publication), Plain, ProposerAndAll),
             Self::SetTimer(set) => (Kept(&set.publication), Plain, All),
             Self::RestoreMessage(restore) => (Kept(&restore.publication), Plain, All),
@@ -81,6 +82,7 @@ impl Command {
             | Self::Announce(_)
             | Self::RestoreSession(_)
             | Self::WakeDormant(_)
+            | Self::ForgetKeys(_)
             | Self::RewindSource(_)
             | Self::QueueRetained(_)
             | Self::TrackRetained(_)

@@ -14,9 +14,9 @@ use cluster_proto::route_change::Destination as To;
 use cluster_proto::shard_command::Command as ForShard;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
-    Announce, Append, AppendRecord, ChangeStream, Connect, Inbound, KeepBody, MetaCommand, OpenGroup,
-    PartitionPlan, Presence, Publication, Retain, RetainedCursor, RetainedPosition, ShardCommand, Size,
-    StreamPosition, Subscribe, SyncPartitions, TrackRetained, TrackStream,
+    Announce, Append, AppendRecord, ChangeStream, Connect, Inbound, KeepBody, KeyRecord, MetaCommand,
+    OpenGroup, PartitionPlan, Presence, Publication, PublishOnce, Retain, RetainedCursor, RetainedPosition,
+    ShardCommand, Size, StreamPosition, Subscribe, SyncPartitions, TrackRetained, TrackStream,
 };
 use cluster_state::{ApplyContext, Effect, Item, MetaState, ShardState, protocol};
 use prost::Message;
@@ -54,13 +54,12 @@ fn shard_class(command: &ForShard) -> Class {
     use ForShard::*;
     match command {
         Connect(_) | Subscribe(_) | Announce(_) | TrackRetained(_) | TrackStream(_) | Append(_)
-        | Inbound(_) | Retain(_) | SetTimer(_) | Partition(_) | SyncPartitions(_) | KeepBody(_) => {
-            Class::Charged
-        }
+        | Inbound(_) | Retain(_) | SetTimer(_) | Partition(_) | SyncPartitions(_) | KeepBody(_)
+        | PublishOnce(_) => Class::Charged,
         Disconnect(_) | Unsubscribe(_) | Unannounce(_) | Acknowledge(_) | Receive(_) | Release(_)
         | Assign(_) | OutboxDone(_) | QueueRetained(_) | CancelTimers(_) | DiscardWill(_) => Class::NoGrowth,
         Tick(_) | EndSession(_) | NodeDown(_) | RestoreSession(_) | RestoreMessage(_) | WakeDormant(_)
-        | RewindSource(_) | CancelDeliveries(_) => Class::NotOfClients,
+        | RewindSource(_) | CancelDeliveries(_) | ForgetKeys(_) => Class::NotOfClients,
     }
 }
 
@@ -103,7 +102,7 @@ impl Sample {
 
 type MakeSample = fn(&Input) -> Sample;
 
-const SAMPLES: [(&str, MakeSample); 13] = [
+const SAMPLES: [(&str, MakeSample); 14] = [
     ("connection", connection),
     ("large will", large_will),
     ("clean subscription", clean_subscription),
@@ -113,6 +112,7 @@ const SAMPLES: [(&str, MakeSample); 13] = [
     ("reader of a stream", reader),
     ("queued message", queued),
     ("message without PUBREL", unreleased),
+    ("message with a key", keyed),
     ("message in a stream", streamed),
     ("retained message", retained),
     ("copy of a retained message", retained_copy),
@@ -271,6 +271,23 @@ fn unreleased(input: &Input) -> Sample {
     });
     // The client id is only in the log, and has a bound.
     sample.charged.disk_bytes += input.client.len() as u64 / DISK_COPIES;
+    sample
+}
+
+fn keyed(input: &Input) -> Sample {
+    let mut sample = one_copy(input, |publication| {
+        ForShard::PublishOnce(PublishOnce {
+            key: input.number.to_be_bytes().repeat(4).into(),
+            record: Some(Box::new(KeyRecord {
+                id: format!("{:024x}", input.number),
+                ..KeyRecord::default()
+            })),
+            publication,
+            user: "ida".to_owned(),
+            keys_max: u32::MAX,
+        })
+    });
+    sample.charged = sample.charged + Item::Key.cost(0);
     sample
 }
 

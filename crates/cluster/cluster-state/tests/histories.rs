@@ -379,6 +379,14 @@ fn timers() -> impl Strategy<Value = Command> {
     prop_oneof![4 => set, 1 => cancel]
 }
 
+/// Messages with a few idempotency keys, and the deletion of their tenant.
+fn keys() -> impl Strategy<Value = Command> {
+    let publish = (select(vec!["", "acme"]), 0..2u8, 0..3u8)
+        .prop_map(|(tenant, sender, key)| crate::keys::keyed(tenant, sender, key, "keyed"));
+    let tenant = "acme".to_owned();
+    prop_oneof![4 => publish, 1 => Just(Command::ForgetKeys(cluster_proto::ForgetKeys { tenant }))]
+}
+
 /// Cancels the messages of a range of log entries, whichever of them a client's queue has.
 fn cancel_deliveries() -> impl Strategy<Value = Command> {
     (client(), 0..60u64, 1..30u64).prop_map(|(client, first, count)| {
@@ -474,6 +482,7 @@ fn command() -> impl Strategy<Value = Command> {
             .prop_map(|(filters, version)| Command::Announce(Announce { filters, version })),
         5 => restore(),
         4 => timers(),
+        2 => keys(),
         2 => cancel_deliveries(),
         8 => retained_copies(),
         1 => prop::collection::vec(filter(), 0..3)

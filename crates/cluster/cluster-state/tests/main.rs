@@ -17,6 +17,7 @@ mod grace;
 mod growth;
 mod hand_over;
 mod histories;
+mod keys;
 mod long_queues;
 mod memory;
 mod meta;

@@ -85,6 +85,17 @@ impl Granted {
         }
     }
 
+    /// An idempotency key of this caller. Tokens without a name share their keys.
+    pub(crate) fn key(&self, text: String) -> broker::operator::IdempotencyKey {
+        let sender = match (&self.name, &self.person) {
+            (Some(name), _) => format!("token:{name}"),
+            (None, Some(person)) => format!("person:{person}"),
+            (None, None) => "api".to_owned(),
+        };
+        let tenant = self.tenant_name().unwrap_or_default().to_owned();
+        broker::operator::IdempotencyKey { tenant, sender, text }
+    }
+
     pub(crate) fn tenant_name(&self) -> Option<&str> {
         self.tenant.as_ref().map(TopicSpace::name)
     }

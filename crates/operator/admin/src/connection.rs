@@ -8,32 +8,43 @@ use std::cmp::Reverse;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::extract::connect_info::Connected;
-use axum::serve::{IncomingStream, Listener};
+use axum::Router;
+use axum::extract::ConnectInfo;
+use broker::DescriptorLimit;
 use fair_queue::FairQueue;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
+use hyper::Request;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 
 use crate::tls;
 
+/// Requests that may wait for receipts or a reply. They look idle, so a full listener would close
+/// them.
+pub(crate) const WAITING_MAX: usize = 4096;
+/// Connections that fit into the descriptors which clients leave to the node.
+const RESERVED_CONNECTIONS: usize = 256;
 /// Maximum number of connections. A further one replaces the most idle one.
-pub(crate) const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX: usize = WAITING_MAX + RESERVED_CONNECTIONS;
+/// The longest head of a request: a topic of 64 KiB in the path, and headers. It bounds the memory
+/// that a caller without a token takes.
+const HEAD_BYTES_MAX: usize = 80 << 10;
 /// Idle connections are closed after this time. Longer than Prometheus' default scrape interval.
 const IDLE_LIMIT: Duration = Duration::from_secs(120);
-/// Start of an HTTP/2 connection, which cannot be the start of an HTTP/1 request. HTTP/2 is
-/// refused, because one connection could start and cancel many requests at once. The library
-/// supports it because the connections between nodes need it.
-const HTTP_2: &[u8] = b"PRI ";
 /// Delay before the next attempt after a failed accept, for example because of too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -75,21 +86,13 @@ async fn open(
     }
 }
 
-impl Connected<IncomingStream<'_, LimitedListener>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Self {
-        Self {
-            address: *stream.remote_addr(),
-            opening: Arc::clone(&stream.io().opening),
-        }
-    }
-}
-
 /// A TCP listener that applies these limits.
 pub(crate) struct LimitedListener {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     started: Instant,
     slots: Vec<Slot>,
+    descriptors: DescriptorLimit,
 }
 
 /// The slot of an accepted connection.
@@ -108,13 +111,16 @@ impl LimitedListener {
             tls,
             started: Instant::now(),
             slots: Vec::new(),
+            descriptors: DescriptorLimit::default(),
         }
     }
 
     /// Closes a connection if there is no slot for a further one.
-    fn make_room(&mut self) {
+    fn make_room(&mut self, stream: &TcpStream) {
         self.slots.retain(|slot| !slot.keep_open.is_closed());
-        if self.slots.len() < CONNECTIONS_MAX {
+        let count = self.slots.len();
+        if count < RESERVED_CONNECTIONS || count < CONNECTIONS_MAX && self.descriptors.leaves_reserve(stream)
+        {
             return;
         }
         let mut lines = FairQueue::default();
@@ -128,7 +134,7 @@ impl LimitedListener {
     }
 
     fn track(&mut self, stream: TcpStream) -> Connection {
-        self.make_room();
+        self.make_room(&stream);
         let opening = Arc::new(Opening::default());
         let active_ms = Arc::new(AtomicU64::new(self.started.elapsed().as_millis() as u64));
         let (keep_open, replaced) = oneshot::channel();
@@ -146,14 +152,8 @@ impl LimitedListener {
             active_ms,
             replaced,
             is_closed: false,
-            http_2_matched: Some(0),
         }
     }
-}
-
-impl Listener for LimitedListener {
-    type Io = Connection;
-    type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
@@ -164,8 +164,21 @@ impl Listener for LimitedListener {
         }
     }
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+    /// Serves requests until `stopping` is true, and lets those in progress finish.
+    pub(crate) async fn serve(mut self, router: Router, mut stopping: watch::Receiver<bool>) {
+        let mut connections = JoinSet::new();
+        let stop = stopping.clone();
+        loop {
+            tokio::select! {
+                (connection, address) = self.accept() => {
+                    connections.spawn(connection.serve(address, router.clone(), stop.clone()));
+                }
+                Some(_) = connections.join_next() => {}
+                _ = stopping.changed() => break,
+            }
+        }
+        drop(self.listener);
+        while connections.join_next().await.is_some() {}
     }
 }
 
@@ -178,22 +191,28 @@ pub(crate) struct Connection {
     active_ms: Arc<AtomicU64>,
     replaced: oneshot::Receiver<()>,
     is_closed: bool,
-    /// Number of bytes received so far, while they match the start of HTTP/2. `None` once they do
-    /// not.
-    http_2_matched: Option<usize>,
 }
 
 impl Connection {
-    /// Adds received bytes. Returns whether the connection starts with HTTP/2.
-    fn is_http_2(&mut self, bytes: &[u8]) -> bool {
-        let Some(before) = self.http_2_matched else {
-            return false;
-        };
-        let expected = &HTTP_2[before..];
-        let compared = expected.len().min(bytes.len());
-        let is_alike = expected[..compared] == bytes[..compared];
-        self.http_2_matched = is_alike.then_some(before + compared);
-        self.http_2_matched == Some(HTTP_2.len())
+    /// Speaks only HTTP/1: with HTTP/2, one connection could start and cancel many requests at once.
+    async fn serve(self, address: SocketAddr, router: Router, mut stopping: watch::Receiver<bool>) {
+        let opening = Arc::clone(&self.opening);
+        let caller = ConnectInfo(Caller { address, opening });
+        let router = TowerToHyperService::new(router);
+        let service = service_fn(move |mut request: Request<_>| {
+            request.extensions_mut().insert(caller.clone());
+            router.call(request)
+        });
+        let served = http1::Builder::new()
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(self), service);
+        let mut served = pin!(served);
+        tokio::select! {
+            _ = &mut served => return,
+            _ = stopping.changed() => served.as_mut().graceful_shutdown(),
+        }
+        // An error concerns only this caller.
+        drop(served.await);
     }
 
     fn mark_active(&mut self) {
@@ -241,11 +260,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
         ready!(self.poll_stream(context, |stream, context| stream.poll_read(context, buffer)))?;
-        if self.is_http_2(&buffer.filled()[before..]) {
-            return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
-        }
         self.mark_active();
         Poll::Ready(Ok(()))
     }

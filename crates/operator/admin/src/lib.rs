@@ -128,7 +128,7 @@ impl Admin {
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(bind).await?;
         let address = listener.local_addr()?;
-        let (stop, mut stopping) = watch::channel(false);
+        let (stop, stopping) = watch::channel(false);
 
         let node = NodeCell::default();
         let history = history::Recorder::default();
@@ -166,15 +166,8 @@ impl Admin {
         let router = Router::new()
             .fallback_service(router.with_state::<()>(()))
             .layer(middleware::from_fn(routes::decode_hex_name));
-        let service = router.into_make_service_with_connect_info::<connection::Caller>();
         let listener = connection::LimitedListener::new(listener, certificate.map(TlsCertificate::acceptor));
-        let server = axum::serve(listener, service)
-            .with_graceful_shutdown(async move { drop(stopping.wait_for(|stop| *stop).await) });
-        let server = tokio::spawn(async move {
-            if let Err(error) = server.await {
-                tracing::error!(%error, "admin listener failed");
-            }
-        });
+        let server = tokio::spawn(listener.serve(router, stopping));
         Ok(Self {
             address,
             node,

@@ -8,7 +8,7 @@ use serde::de::Error;
 
 use crate::Encoding;
 
-/// The longest wait for receipts.
+/// The longest wait for receipts, or for a reply.
 pub const WAIT_MS_MAX: u32 = 60_000;
 
 names!(DeliveryState: ["delivered", "dropped", "waiting"]);
@@ -167,6 +167,16 @@ pub struct Message {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub wait_for: Option<String>,
+    /// Messages with the same key from the same token are one message for 24 hours, and get the
+    /// same answer. Only for publishing. Default: the header `Idempotency-Key`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub idempotency_key: Option<String>,
+    /// The longest time to wait for a reply on `response_topic`. Only for publishing a single
+    /// message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false, maximum = 60000)]
+    pub reply_wait_ms: Option<u32>,
 }
 
 /// One message, or a list under the key `messages`.
@@ -237,10 +247,15 @@ pub struct Outcome {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub timer: Option<String>,
-    /// The state at the end of `wait_ms`. Absent if the receivers could not be determined.
+    /// The state at the end of `wait_ms`. Absent if the receivers could not be determined, and for
+    /// a repeat with an idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub receipts: Option<Receipts>,
+    /// The reply. Absent if none has arrived within `reply_wait_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub reply: Option<Watched>,
 }
 
 /// The state of a message for the persistent sessions that subscribe to its topic.
@@ -269,8 +284,8 @@ pub struct ReceiverReceipt {
     pub reason: Option<String>,
 }
 
-/// A message seen by a watcher.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+/// A message seen by a watcher, or a reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Watched {
     /// Time in milliseconds since the Unix epoch.
     #[schema(required)]
@@ -288,4 +303,7 @@ pub struct Watched {
     pub payload: String,
     /// Encoding of `payload`.
     pub encoding: Encoding,
+    /// User Properties (MQTT 5.0): names and values, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub user_properties: Vec<(String, String)>,
 }

@@ -232,7 +232,8 @@ calls::routes! {
     ///
     /// Responds when every destination has them: committed by a majority for persistent sessions,
     /// and received by each node with other matching connections. For QoS 0, delivery is not
-    /// guaranteed. With `wait_ms`, it also waits for receipts, which do not change the status.
+    /// guaranteed. With `wait_ms` or `reply_wait_ms`, it also waits for receipts or a reply, which do
+    /// not change the status. With the header `Idempotency-Key`, the request can be repeated safely.
     publish: post "/api/v1/publish", Tenants, body(Messages) => 200 Outcomes: "All messages are published.",
         422 Outcomes: "At least one message is invalid. The others were accepted.",
         429: "The token's tenant has used up its publish rate: see `Retry-After`.";

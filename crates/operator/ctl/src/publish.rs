@@ -36,6 +36,16 @@ pub(crate) struct PublishFlags {
     /// Wait only for the subscriber with this client id. The others still get the message.
     #[arg(long, value_name = "CLIENT", requires = "wait_ms")]
     wait_for: Option<String>,
+    /// Repeats with this key are one message for 24 hours, and show the same id.
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
+    /// The topic on which the receiver is asked to reply.
+    #[arg(long, value_name = "TOPIC")]
+    response_topic: Option<String>,
+    /// Wait up to this time, at most 60s, for a reply on the response topic, and print it. Exit
+    /// code 3: there is none.
+    #[arg(long, value_name = "TIME", value_parser = parse_wait_ms, requires = "response_topic")]
+    wait_reply: Option<u32>,
 }
 
 fn parse_property(text: &str) -> anyhow::Result<(String, String)> {
@@ -75,6 +85,9 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &PublishFlags) -> anyhow::Result<ExitCod
         user_properties: flags.user_property.clone(),
         wait_ms: flags.wait_ms,
         wait_for: flags.wait_for.clone(),
+        idempotency_key: flags.idempotency_key.clone(),
+        response_topic: flags.response_topic.clone(),
+        reply_wait_ms: flags.wait_reply,
         ..Message::default()
     };
     let outcomes = send(ctl, routes::publish(&Messages::One(message.into())))?.json;
@@ -94,12 +107,18 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &PublishFlags) -> anyhow::Result<ExitCod
     let is_delivered = outcome
         .receipts
         .is_some_and(|all| all.delivered > 0 && all.dropped + all.waiting == 0);
-    Ok(exit_code(outcome.done && (is_delivered || !has_waited)))
+    let lacks_reply = flags.wait_reply.is_some() && outcome.reply.is_none();
+    Ok(exit_code(
+        outcome.done && (is_delivered || !has_waited) && !lacks_reply,
+    ))
 }
 
 fn describe(outcome: &Outcome, flags: &PublishFlags) -> String {
     let mut text = match &outcome.receipts {
         Some(receipts) => describe_receipts(receipts, flags.wait_for.as_deref()),
+        None if flags.wait_ms.is_some() && flags.idempotency_key.is_some() => {
+            "published, but the outcome is unknown: this is a repeat, or a shard did not answer\n".to_owned()
+        }
         None if flags.wait_ms.is_some() => {
             "published, but the outcome is unknown: a shard did not answer\n".to_owned()
         }
@@ -108,6 +127,11 @@ fn describe(outcome: &Outcome, flags: &PublishFlags) -> String {
     };
     text.extend(outcome.id.as_ref().map(|id| format!("id: {id}\n")));
     text.extend(outcome.timer.as_ref().map(|id| format!("timer: {id}\n")));
+    match &outcome.reply {
+        Some(reply) => text += &format!("reply: {}\n", plain(&reply.payload)),
+        None if flags.wait_reply.is_some() => text += "no reply in time\n",
+        None => {}
+    }
     text
 }
 

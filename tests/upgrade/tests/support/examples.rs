@@ -44,6 +44,9 @@ impl Examples {
         if self.protocol >= 6 {
             requeued::write(cluster, EARLY).await?;
         }
+        if self.protocol >= 10 {
+            ctl(cluster, "publish keyed first --idempotency-key example")?;
+        }
         let connected = contents::write(cluster).await?;
         additions::write_late_additions(cluster).await?;
         if self.protocol >= 5 {
@@ -64,6 +67,11 @@ impl Examples {
             timers::check(cluster, away).await.context("timers")?;
             receipts::check(cluster, away).await.context("receipts")?;
             declined::check(cluster).await.context("declined messages")?;
+        }
+        // A key lasts a day, and an archive is of any age.
+        if self.protocol >= 10 && away.duration().is_some() {
+            let repeat = ctl(cluster, "publish keyed second --idempotency-key example");
+            anyhow::ensure!(repeat.is_err(), "the idempotency key is forgotten");
         }
         if self.protocol >= 6 {
             requeued::check(cluster).await.context("requeued messages")?;

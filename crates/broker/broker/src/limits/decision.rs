@@ -4,6 +4,7 @@
 //! Most libraries forget a request at any answer, even at an error code. So only a [`Decision`] is
 //! sent. A [`Fault`] ends the connection, and the client repeats its request on the next one.
 
+use cluster::proto::words;
 use mqtt_codec::ReasonCode;
 
 use super::refusal::Limited;
@@ -19,8 +20,20 @@ pub(crate) enum Decision {
     OverQuota,
     /// The message's copies for one shard do not fit into a log entry.
     TooManyCopies,
+    /// The message's idempotency key is new, and this limit keeps it or the message out.
+    NoRoomForKey(Limited),
+    BadKey(KeyProblem),
     /// The message is not acceptable for another reason.
     Refused,
+}
+
+words! {
+    /// The reason why a message cannot have its idempotency key.
+    pub(crate) enum KeyProblem {
+        Empty = "the idempotency key is empty",
+        OtherContent = "the idempotency key was used for a message with other content",
+        Cancelled = "the idempotency key was cancelled",
+    }
 }
 
 impl Decision {
@@ -30,8 +43,8 @@ impl Decision {
             Self::NoSubscribers => ReasonCode::NoMatchingSubscribers,
             Self::NotAuthorized => ReasonCode::NotAuthorized,
             Self::InvalidTopic => ReasonCode::TopicNameInvalid,
-            Self::OverQuota | Self::TooManyCopies => ReasonCode::QuotaExceeded,
-            Self::Refused => ReasonCode::ImplementationSpecificError,
+            Self::OverQuota | Self::TooManyCopies | Self::NoRoomForKey(_) => ReasonCode::QuotaExceeded,
+            Self::Refused | Self::BadKey(_) => ReasonCode::ImplementationSpecificError,
         }
     }
 }

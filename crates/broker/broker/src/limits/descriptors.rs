@@ -12,14 +12,14 @@ const SOCKETS_PER_READ: u32 = 16;
 
 /// The limit of open files, as a listener has read it last.
 #[derive(Default)]
-pub(crate) struct DescriptorLimit {
+pub struct DescriptorLimit {
     limit: u64,
     sockets_until_read: u32,
 }
 
 impl DescriptorLimit {
     /// Whether an accepted socket may stay open. A refusal is always based on the current limit.
-    pub(crate) fn leaves_reserve(&mut self, socket: &impl AsRawFd) -> bool {
+    pub fn leaves_reserve(&mut self, socket: &impl AsRawFd) -> bool {
         let descriptor = socket.as_raw_fd();
         if self.sockets_until_read == 0 || !is_below_reserve(descriptor, self.limit) {
             self.limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);

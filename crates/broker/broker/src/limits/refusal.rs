@@ -92,6 +92,8 @@ words! {
         TimersPerTenant = "timers_per_tenant",
         /// `limits.timers_per_user_max`, `limits.timer_bytes_per_user_max`
         TimersPerUser = "timers_per_user",
+        /// `limits.idempotency_keys_per_sender_max`
+        Keys = "idempotency_keys",
         /// Receipts arise faster than they are published.
         Receipts = "receipts",
         /// All receivers of a message have used up their share of the room.

@@ -61,6 +61,8 @@ pub(crate) enum Source<'a> {
         tenant: Option<&'a Tenant>,
         is_persistent: bool,
     },
+    /// A message with an idempotency key, from a client or the API. It waits in an outbox.
+    Keyed(Option<&'a Tenant>),
     /// The will of a CONNECT.
     Will {
         tenant: Option<&'a Tenant>,
@@ -88,8 +90,8 @@ struct Terms<'a> {
 /// The room that a message needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RoomCheck {
-    /// Room for each copy on its route. `awaits_pubrel`: it has QoS 2, and is stored until its
-    /// PUBREL.
+    /// Room for each copy on its route. `awaits_pubrel`: it is stored before it is routed, as a
+    /// QoS 2 message is until its PUBREL. A full queue cannot give such a message back.
     Routed { awaits_pubrel: bool },
     /// Room for its retained copy only.
     Unrouted,
@@ -119,6 +121,11 @@ impl<'a> Source<'a> {
                 room: RoomCheck::Routed {
                     awaits_pubrel: is_persistent && message.qos == QoS::ExactlyOnce,
                 },
+                ..usual
+            },
+            Self::Keyed(tenant) => Terms {
+                tenant_quota: TenantQuota::of(tenant, 1),
+                room: RoomCheck::Routed { awaits_pubrel: true },
                 ..usual
             },
             // Devices must get in to empty their queues, also at the quota and in a full cluster.

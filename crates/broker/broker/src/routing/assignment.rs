@@ -10,7 +10,7 @@
 //! has a receiver. Otherwise it could be reported as both delivered and dropped.
 
 use cluster::proto::{Assignment, Assignments, Tracking, shard_command::Command, shard_response::Response};
-use cluster::{OutboxMessage, ProposeError, ShardId, fault};
+use cluster::{OutboxKind, OutboxMessage, ProposeError, ShardId, fault};
 
 use crate::routing::backlog::GroupRoute;
 use crate::routing::dispatcher::Dispatcher;
@@ -33,7 +33,9 @@ pub(crate) async fn assign(
         dispatcher.router.groups() > 0 || messages.iter().any(|message| message.share().is_some());
     if has_groups {
         for message in messages {
-            if message.publication.qos == 2 && message.publication.timer.is_none() {
+            // A timer may have been set with a key.
+            let is_keyed = matches!(message.kind, OutboxKind::Keyed(_) | OutboxKind::Fired(_));
+            if (message.publication.qos == 2 || is_keyed) && message.publication.timer.is_none() {
                 assignments.extend(choose(dispatcher, shard, message));
             }
         }

@@ -55,7 +55,7 @@ impl ShardState {
                 // The partition lists the messages of these.
                 Kind::Block | Kind::DeadLetter => {}
                 Kind::Session | Kind::Subscription | Kind::Message => {}
-                Kind::Retained | Kind::Announced | Kind::Shard => {}
+                Kind::Retained | Kind::Announced | Kind::Key | Kind::Shard => {}
             }
         }
         for message in found {

@@ -18,6 +18,7 @@ use super::arrivals::Arrivals;
 use super::assignments::Assignments;
 use super::bars::Bars;
 use super::deadlines::Due;
+use super::keys::Keys;
 use super::messages::{MessageId, Messages};
 use super::origins::Origins;
 use super::outbox::Outbox;
@@ -54,6 +55,7 @@ impl ShardState {
                 Kind::Outbox => is_last &= self.outbox.take_dirty(kind, max, changes),
                 Kind::Deferred => is_last &= self.deferred.take_dirty(kind, max, changes),
                 Kind::Timer => is_last &= self.timers.take_dirty(max, changes),
+                Kind::Key => is_last &= self.keys.take_dirty(max, changes),
                 Kind::Retained => is_last &= self.retained.take_dirty(max, changes),
                 Kind::Announced => is_last &= self.announcements.take_dirty(max, changes),
                 Kind::Partition => self.partitions.take_dirty(changes),
@@ -76,6 +78,7 @@ impl ShardState {
                 Kind::Outbox => self.outbox.records(kind, &mut changes),
                 Kind::Deferred => self.deferred.records(kind, &mut changes),
                 Kind::Timer => self.timers.records(&mut changes),
+                Kind::Key => self.keys.records(&mut changes),
                 Kind::Retained => self.retained.records(&mut changes),
                 Kind::Announced => self.announcements.records(&mut changes),
                 Kind::Partition => self.partitions.records(&mut changes),
@@ -106,6 +109,7 @@ impl ShardState {
             downtime_ms, queue_room, arrivals, restored,
             // These have a `Kind` of their own.
             outbox, deferred, timers, partitions, announcements, sessions: _, messages: _, retained: _,
+            keys: _,
             // A restore rebuilds these.
             filters: _, shares: _, deadlines: _, owners: _, totals: _, filter_bytes: _,
             // These are no part of the replicated state.
@@ -181,6 +185,7 @@ struct RecordsByKind {
     retained: Records<Publication>,
     outbox: Records<OutboxRecord>,
     timers: Records<TimerRecord>,
+    keys: Keys,
     announced: Vec<Arc<str>>,
     digests: Records<DigestRecord>,
     partitions: Records<Vec<u8>>,
@@ -200,6 +205,7 @@ impl RecordsByKind {
                 .restore(record::split_message(key)?, &decode(key, value)?),
             Kind::Retained => self.retained.push((owned, decode(key, value)?)),
             Kind::Timer => self.timers.push((owned, decode(key, value)?)),
+            Kind::Key => self.keys.restore(key, value)?,
             Kind::Outbox | Kind::Deferred => self.outbox.push((owned, decode(key, value)?)),
             Kind::Announced => self.announced.push(name_of(key)?.into()),
             Kind::Digest => self.digests.push((owned, decode(key, value)?)),
@@ -213,7 +219,7 @@ impl RecordsByKind {
         #[rustfmt::skip]
         let Self {
             shard, mut sessions, queues, subscriptions, chunks, mut messages, retained, outbox, timers,
-            announced, digests, partitions,
+            announced, digests, partitions, keys,
         } = self;
         let Some(shard) = shard else {
             // No command was ever applied, so there can be no other record.
@@ -241,6 +247,7 @@ impl RecordsByKind {
             announcements: Announcements::restore(shard.unannounced_at),
             partitions: Partitions::restore(shard.streams_version, partitions, &mut messages)?,
             messages,
+            keys,
             ..ShardState::default()
         };
         sessions.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -22,6 +22,7 @@ const SUBSCRIPTION: Size = Size::new(50, 250);
 /// The memory of each level of a filter that no other filter has.
 const FILTER_LEVEL: Size = Size::new(0, 250);
 const TIMER: Size = Size::new(120, 250);
+pub(super) const KEY: Size = Size::new(120, 250);
 /// A filter is the key of three records: its subscription, its announcement and its route. A
 /// checkpoint has to write each key again, as removed, before any space is free.
 const FILTER_COPIES: u64 = 3;
@@ -46,6 +47,8 @@ pub enum Item {
     Retained,
     /// A timer, whose content is only on disk.
     Timer,
+    /// An idempotency key, which has no content.
+    Key,
 }
 
 impl Item {
@@ -56,6 +59,7 @@ impl Item {
             // A checkpoint has its topic twice: in the key, and in the value.
             Self::Retained => RETAINED + NEW_BYTE.times(bytes as u64) + Size::new(bytes as u64 / 2, 0),
             Self::Timer => MESSAGE + TIMER + Size::new(bytes as u64, 0),
+            Self::Key => KEY,
         }
     }
 
@@ -90,6 +94,8 @@ pub struct Footprint {
     pub sessions: Size,
     /// Delayed messages.
     pub timers: Size,
+    /// Idempotency keys.
+    pub keys: Size,
     /// Streams and backlogs with their dead letters.
     pub streams: Size,
     /// The free disk space that removing the subscriptions needs. It is no stored data.
@@ -98,14 +104,15 @@ pub struct Footprint {
 
 impl Footprint {
     /// The name and the size of each kind.
-    pub fn kinds(&self) -> [(&'static str, Size); 5] {
+    pub fn kinds(&self) -> [(&'static str, Size); 6] {
         #[rustfmt::skip]
-        let Self { queues, retained, sessions, timers, streams, removal_bytes: _ } = *self;
+        let Self { queues, retained, sessions, timers, keys, streams, removal_bytes: _ } = *self;
         [
             ("queues", queues),
             ("retained", retained),
             ("sessions", sessions),
             ("timers", timers),
+            ("idempotency keys", keys),
             ("streams", streams),
         ]
     }
@@ -122,6 +129,7 @@ impl Footprint {
             retained: self.retained + other.retained,
             sessions: self.sessions + other.sessions,
             timers: self.timers + other.timers,
+            keys: self.keys + other.keys,
             streams: self.streams + other.streams,
             removal_bytes: self.removal_bytes + other.removal_bytes,
         };
@@ -187,6 +195,7 @@ impl ShardState {
                     &mut all.timers,
                     on_disk(totals.timer_bytes) + (MESSAGE + TIMER).times(totals.timers),
                 ),
+                Kind::Key => (&mut all.keys, KEY.times(self.keys.len())),
                 Kind::Block => (
                     &mut all.streams,
                     on_disk(stream_bytes) + MESSAGE.times(2 * blocks),

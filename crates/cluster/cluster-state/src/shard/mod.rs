@@ -32,6 +32,7 @@ mod gaps;
 mod grace;
 mod growth;
 mod inbound;
+mod keys;
 mod messages;
 mod once;
 mod origins;
@@ -95,6 +96,7 @@ use arrivals::Arrivals;
 use assignments::Assignments;
 use bars::Bars;
 use deadlines::Deadlines;
+use keys::Keys;
 use messages::Messages;
 use origins::Origins;
 use outbox::Outbox;
@@ -162,6 +164,8 @@ pub struct ShardState {
     /// The receipts of the current append, until they are sorted. `None` between commands.
     unsorted_receipts: Option<Vec<Receipt>>,
     timers: Timers,
+    /// The idempotency keys of the senders that hash to this shard.
+    keys: Keys,
     partitions: Partitions,
     retained: Retained,
     /// Deduplication of messages from outboxes.
@@ -281,6 +285,8 @@ impl ShardState {
             Command::Receive(receive) => self.receive(context, &receive, effects),
             Command::Inbound(inbound) => self.inbound(context, inbound, effects),
             Command::Release(release) => self.release(&release, effects),
+            Command::PublishOnce(publish) => self.publish_once(context, publish, effects),
+            Command::ForgetKeys(forget) => self.forget_keys(&forget.tenant),
             Command::OutboxDone(done) => self.outbox_done(context, &done, effects),
             Command::Assign(assign) => self.assign(assign.assignments),
             Command::RewindSource(rewind) => self.rewind_source(&rewind),

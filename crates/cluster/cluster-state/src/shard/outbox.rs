@@ -1,7 +1,7 @@
 //! Messages that are accepted but not yet delivered to all destinations: QoS 2 messages after their
-//! PUBREL, wills, presence events, receipts, due timers, and unfinished messages of former members
-//! of shared subscriptions. A QoS 2 message that a member has refused also passes through it, on
-//! its way to the dead letters.
+//! PUBREL, messages with an idempotency key, wills, presence events, receipts, due timers, and
+//! unfinished messages of former members of shared subscriptions. A QoS 2 message that a member has
+//! refused also passes through it, on its way to the dead letters.
 //!
 //! The outbox is replicated, so these messages survive a node's failure. The shard's leader sends
 //! them in the order of their numbers, and then commits their removal.
@@ -82,6 +82,8 @@ pub struct OutboxItem {
 pub enum OutboxBody {
     /// A message whose body the caller stores.
     Message(MessageId),
+    /// A message with an idempotency key, and its publisher's user name. The caller stores its body.
+    Keyed(MessageId, Arc<str>),
     /// A will, and its publisher for access rules.
     Will(Box<Publication>, Option<Box<Author>>),
     /// A message that only another member of this shared subscription may receive, because one
@@ -99,7 +101,7 @@ impl OutboxBody {
     /// The message's id, if the caller stores its body.
     pub fn message(&self) -> Option<MessageId> {
         match self {
-            Self::Message(id) | Self::Shared(id, _) | Self::Timer(id, _) => Some(*id),
+            Self::Message(id) | Self::Keyed(id, _) | Self::Shared(id, _) | Self::Timer(id, _) => Some(*id),
             Self::Receipt(receipt) => Some(receipt.message),
             Self::Will(..) | Self::Presence(_) => None,
         }
@@ -301,6 +303,9 @@ impl Outbox {
         record: OutboxRecord,
     ) -> Result<Option<MessageId>, &'static str> {
         let body = match record.body {
+            Some(Body::Message(reference)) if let Some(user) = record.keyed_by => {
+                OutboxBody::Keyed(MessageId::decode(reference), user.into())
+            }
             Some(Body::Message(reference)) if record.share_filter.is_empty() => {
                 OutboxBody::Message(MessageId::decode(reference))
             }
@@ -356,8 +361,12 @@ impl Outbox {
 }
 
 fn encode(body: &OutboxBody, refusal: Option<&DeadLetter>) -> Vec<u8> {
+    let keyed_by = match body {
+        OutboxBody::Keyed(_, user) => Some(user.to_string()),
+        _ => None,
+    };
     let (body, share, author) = match body {
-        OutboxBody::Message(id) => (Body::Message(id.encode()), "", None),
+        OutboxBody::Message(id) | OutboxBody::Keyed(id, _) => (Body::Message(id.encode()), "", None),
         OutboxBody::Will(publication, author) => {
             let publication = Publication::clone(publication);
             (Body::Publication(publication), "", author.clone())
@@ -379,6 +388,7 @@ fn encode(body: &OutboxBody, refusal: Option<&DeadLetter>) -> Vec<u8> {
         share_filter: share.to_owned(),
         author,
         refusal: refusal.cloned(),
+        keyed_by,
     }
     .encode_to_vec()
 }

@@ -22,6 +22,8 @@ words! {
         /// A receipt that waits for the outbox.
         Deferred = "e",
         Timer = "w",
+        /// An idempotency key.
+        Key = "y",
         Retained = "r",
         /// An announced filter.
         Announced = "n",

@@ -9,6 +9,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use cluster_proto::{Amount, TenantUsage};
 
+use super::footprint::KEY;
 use super::session::StoredSession;
 use super::{Partition, ShardState, TenantKey};
 
@@ -88,6 +89,7 @@ impl ShardState {
             bytes: partitions.map(Partition::bytes).sum::<u64>()
                 + self.retained.of_owner(&owner).1
                 + self.timers_of(&owner).bytes
+                + self.keys.count_of_tenant(tenant) * KEY.memory_bytes
                 + self.pending_in_outbox(tenant).bytes,
         };
         for session in self.sessions_of(tenant) {

@@ -99,6 +99,7 @@ impl ShardState {
     ) -> ShardResponse {
         self.unpin(context.now_ms, effects);
         self.fire_timers(context, effects);
+        self.keys.expire(context.now_ms);
         while let Some((due, name)) = self.deadlines.take(context.now_ms) {
             if due == Due::Retained {
                 self.retained.remove(&name, &mut self.deadlines);

@@ -353,6 +353,7 @@ impl ShardState {
         let deadlines = [
             self.deadlines.next_ms(),
             self.messages.digests.next_ms(),
+            self.keys.next_ms(),
             self.next_timer().map(|timer| timer.due_ms),
         ];
         deadlines.into_iter().flatten().min()

@@ -227,9 +227,10 @@ impl Shard {
     /// The payloads in the outbox.
     pub(crate) fn outbox(&self) -> Vec<String> {
         let body = |body| match body {
-            OutboxBody::Message(id) | OutboxBody::Shared(id, _) | OutboxBody::Timer(id, _) => {
-                text(&self.bodies[&id])
-            }
+            OutboxBody::Message(id)
+            | OutboxBody::Keyed(id, _)
+            | OutboxBody::Shared(id, _)
+            | OutboxBody::Timer(id, _) => text(&self.bodies[&id]),
             OutboxBody::Receipt(receipt) => {
                 let payload = text(&self.bodies[&receipt.message]);
                 format!("{} {payload} {:?}", receipt.client, receipt.kind)

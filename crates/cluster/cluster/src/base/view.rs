@@ -46,6 +46,8 @@ pub struct OutboxMessage {
 pub enum OutboxKind {
     /// A released QoS 2 message, or a will that was stored without its author.
     Plain,
+    /// A message with an idempotency key, and its publisher's user name, which may be empty.
+    Keyed(Arc<str>),
     /// A message for one member of this shared subscription. It was pending for one that is gone.
     Shared(Arc<str>),
     /// A will, with the client whose access rules apply.

@@ -1,11 +1,14 @@
-//! Cancelling a queued command.
+//! Cancelling a queued command, by its id or its idempotency key.
 
 use api::{CancelCommand, CancelledCommand, LIMIT_MAX};
+use axum::Extension;
+use broker::operator::{IdempotencyKey, Operator};
 use cluster::ShardUnavailable;
 use cluster::proto::{Cancellation, CommandQuery};
 use parking_lot::Mutex;
 use tracing::info;
 
+use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
@@ -17,12 +20,22 @@ const ID_BYTES_MAX: usize = 100;
 pub(crate) async fn cancel_command(
     scope: Scope,
     this: ThisNode,
+    Extension(granted): Extension<Granted>,
     Json(request): Json<CancelCommand>,
 ) -> Reply<CancelledCommand> {
-    let query = query_of(&scope, request)?;
+    let mut query = query_of(&scope, &request)?;
     let operator = this.ready()?;
+    let mut answer = CancelledCommand::default();
+    if let Some(text) = request.idempotency_key {
+        let mut key = granted.key(text);
+        key.sender = request.sender.unwrap_or(key.sender);
+        cancel_key(&operator, &key, &mut query, &mut answer).await?;
+    }
+    if query.id.is_empty() {
+        return Ok(Json(answer));
+    }
     let cluster = operator.cluster();
-    let answer = Mutex::new(CancelledCommand::default());
+    let answer = Mutex::new(answer);
     let report = |client: &str, result| count(&mut answer.lock(), client, result);
     let ended = cluster.ops().cancel_command(&query, &report).await;
     let mut answer = answer.into_inner();
@@ -38,8 +51,35 @@ pub(crate) async fn cancel_command(
     Ok(Json(answer))
 }
 
-fn query_of(scope: &Scope, request: CancelCommand) -> Result<CommandQuery, AdminError> {
-    if !(1..=ID_BYTES_MAX).contains(&request.id.len()) {
+/// Cancels an unused key or the timer of a used one, and puts the id of its message into `query`.
+async fn cancel_key(
+    operator: &Operator,
+    key: &IdempotencyKey,
+    query: &mut CommandQuery,
+    answer: &mut CancelledCommand,
+) -> Result<(), AdminError> {
+    let first = operator.close_key(key).await.map_err(AdminError::Unavailable)?;
+    answer.key_was_unused = first.is_cancelled;
+    if !first.timer.is_empty() {
+        let cancelled = operator.cancel_timers(vec![first.timer]).await;
+        answer.cancelled = cancelled.map_err(AdminError::unavailable)?;
+    } else if first.id.is_empty() && !first.is_cancelled {
+        let reason = "the message has no receipts, so it cannot be cancelled: add its topic to mqtt.receipts";
+        return Err(AdminError::Conflict(reason.to_owned()));
+    }
+    info!(target: "audit", event = "key cancelled", key = ?key.text, sender = ?key.sender, timers = answer.cancelled);
+    query.id = first.id;
+    Ok(())
+}
+
+fn query_of(scope: &Scope, request: &CancelCommand) -> Result<CommandQuery, AdminError> {
+    if let Some(key) = &request.idempotency_key {
+        // An unused key and a timer can only be cancelled for all receivers.
+        if key.is_empty() || !request.id.is_empty() || request.client_id.is_some() {
+            let reason = "`idempotency_key` must not be empty, and excludes `id` and `client_id`";
+            return Err(AdminError::invalid(reason));
+        }
+    } else if !(1..=ID_BYTES_MAX).contains(&request.id.len()) {
         return Err(AdminError::invalid("`id` is not the id of a command"));
     }
     if let Some(client) = &request.client_id {
@@ -51,8 +91,8 @@ fn query_of(scope: &Scope, request: CancelCommand) -> Result<CommandQuery, Admin
         }
     }
     Ok(CommandQuery {
-        id: request.id,
-        client: request.client_id.unwrap_or_default(),
+        id: request.id.clone(),
+        client: request.client_id.clone().unwrap_or_default(),
         prefix: scope.prefix(),
         after: String::new(),
     })

@@ -6,13 +6,15 @@ use api::encoding::encode;
 use api::{Message, Outcome, Page, Receipts, ReceiverReceipt, RetainedView, WAIT_MS_MAX, Watched};
 use api::{Messages, OneTopic, Outcomes, RetainQuery, RetainedQuery, WatchQuery, limit_of};
 use axum::Extension;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{ErrorResponse, NoContent, Response};
-use broker::operator::{self, NewMessage, Operator, ReceiptTally, WaitingPlace, WatchError, beginning};
+use broker::operator::{self, KEY_PROPERTY, NewMessage, Operator, ReceiptTally, ReplyWaiter};
+use broker::operator::{WaitingPlace, WatchError, beginning};
 use cluster::proto::Publication;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tracing::info;
 
 use super::saved::{Lines, decode_content, properties_text};
@@ -20,7 +22,7 @@ use super::tree::nothing_matches;
 use super::warned::Warned;
 use crate::access::{AccessWatch, Granted};
 use crate::audit::Published;
-use crate::connection::CONNECTIONS_MAX;
+use crate::connection::WAITING_MAX;
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, batch_status, check_count, stream};
 use crate::node::ThisNode;
@@ -33,8 +35,6 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Capacity of the channel to the HTTP response. Small, because further messages wait in the
 /// broker's queue, which counts their bytes.
 const WATCHED_MAX: usize = 1;
-/// Requests that may wait for receipts. They look idle, so a full listener would close them.
-const WAITING_MAX: usize = CONNECTIONS_MAX / 2;
 
 pub(crate) async fn retained(
     scope: Scope,
@@ -138,9 +138,12 @@ pub(crate) async fn publish(
     scope: Scope,
     this: ThisNode,
     Extension(granted): Extension<Granted>,
+    headers: HeaderMap,
     Json(messages): Json<Messages>,
 ) -> Result<OutcomeResponse, ErrorResponse> {
-    let messages = checked(messages)?;
+    let began = Instant::now();
+    let mut messages = checked(messages)?;
+    complete_keys(&mut messages, &headers)?;
     let operator = this.ready()?;
     if operator.cluster().awaits_restore() {
         return Err(AdminError::unavailable(api::AWAITS_RESTORE).into());
@@ -153,11 +156,8 @@ pub(crate) async fn publish(
     }
     let place = waiting_place(&operator, &messages)?;
     let topics = topics_of(&messages);
-    let mut messages = new_messages(messages)?;
-    for message in &mut messages {
-        message.token_name.clone_from(&granted.name);
-        message.tenant.clone_from(&granted.tenant);
-    }
+    let waiter = expect_reply(&operator, &granted, &mut messages).await?;
+    let messages = new_messages(messages, Some(&granted))?;
     if let Some(tenant) = scope.tenant() {
         if operator.exceed_tenant_rate(tenant, &messages) {
             let reason = "these messages exceed what the tenant may publish in a second: split the request";
@@ -175,7 +175,73 @@ pub(crate) async fn publish(
         receipts: published.receipts.map(receipts_of),
         ..outcome_of(topic, published.outcome)
     });
-    Ok(outcome_response(outcomes.collect()))
+    let mut outcomes: Vec<Outcome> = outcomes.collect();
+    if let (Some((waiter, wait)), Some(place), [outcome]) = (waiter, &place, &mut outcomes[..])
+        && outcome.done
+    {
+        let reply = operator.await_reply(waiter, began + wait, place).await;
+        outcome.reply = reply.map(|reply| watched_view(&operator, reply));
+    }
+    Ok(outcome_response(outcomes))
+}
+
+/// Gives messages without the field `idempotency_key` the key from their user property or from the
+/// header. The header `K` stands for `K`, `K/1`, `K/2` and so on.
+fn complete_keys(messages: &mut [Message], headers: &HeaderMap) -> Result<(), AdminError> {
+    let header = headers.get(KEY_PROPERTY).map(|value| value.to_str()).transpose();
+    let header = header.map_err(|_| AdminError::invalid("the header Idempotency-Key is not ASCII"))?;
+    // The draft of the standard puts the value in quotes.
+    let header = header.map(|key| key.trim_matches('"'));
+    if header == Some("") {
+        return Err(AdminError::invalid("the header Idempotency-Key is empty"));
+    }
+    for (index, message) in messages.iter_mut().enumerate() {
+        let property = message
+            .user_properties
+            .iter()
+            .find(|(name, _)| name == KEY_PROPERTY);
+        let default = match (property, header) {
+            (Some((_, key)), _) => key.clone(),
+            (None, Some(key)) if index == 0 => key.to_owned(),
+            (None, Some(key)) => format!("{key}/{index}"),
+            (None, None) => continue,
+        };
+        message.idempotency_key.get_or_insert(default);
+    }
+    Ok(())
+}
+
+/// Begins to wait for a reply, if the request asks for one. A message without correlation data gets
+/// some, so that concurrent requests can share a response topic.
+async fn expect_reply(
+    operator: &Operator,
+    granted: &Granted,
+    messages: &mut [Message],
+) -> Result<Option<(ReplyWaiter, Duration)>, AdminError> {
+    let Some(wait_ms) = messages.iter().find_map(|message| message.reply_wait_ms) else {
+        return Ok(None);
+    };
+    let [message] = messages else {
+        return Err(AdminError::invalid(
+            "`reply_wait_ms` is only for a single message",
+        ));
+    };
+    let topic = message.response_topic.as_ref();
+    let topic = topic.filter(|topic| *topic != operator.final_topic(&message.topic));
+    let topic = topic
+        .ok_or_else(|| AdminError::invalid("`reply_wait_ms` needs a `response_topic` other than `topic`"))?;
+    TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
+    let takes_uncorrelated = message.correlation_data.is_none();
+    let correlation = message
+        .correlation_data
+        .get_or_insert_with(|| match &message.idempotency_key {
+            // A repeat has to wait for the reply to the first attempt.
+            Some(key) => hex::encode(&granted.key(key.clone()).hash()[16..]),
+            None => format!("{:032x}", rand::random::<u128>()),
+        });
+    let waiter = operator.expect_reply(topic, correlation.clone().into(), takes_uncorrelated);
+    let waiter = waiter.await.map_err(AdminError::unavailable)?;
+    Ok(Some((waiter, Duration::from_millis(wait_ms.into()))))
 }
 
 /// Checks that the caller may publish a message that ends up on `topic`.
@@ -185,6 +251,11 @@ fn permit(granted: &Granted, scope: &Scope, topic: &str, message: &Message) -> R
         .wait_for
         .iter()
         .try_for_each(|client| scope.check_client(client))?;
+    if let (Some(_), Some(response_topic)) = (message.reply_wait_ms, &message.response_topic) {
+        // The caller gets to read this topic.
+        scope.check_topic(response_topic)?;
+        granted.permit_topic(response_topic)?;
+    }
     granted.permit_topic(topic)
 }
 
@@ -192,20 +263,22 @@ fn permit(granted: &Granted, scope: &Scope, topic: &str, message: &Message) -> R
 fn waiting_place(operator: &Operator, messages: &[Message]) -> Result<Option<WaitingPlace>, AdminError> {
     let waits = messages
         .iter()
-        .filter_map(|message| Some((message.wait_ms?, &message.topic)));
+        .filter_map(|message| Some((message.wait_ms.max(message.reply_wait_ms)?, &message.topic)));
     let Some((longest, topic)) = waits.max() else {
         return Ok(None);
     };
     if longest > WAIT_MS_MAX {
-        return Err(AdminError::Invalid(format!("`wait_ms` is at most {WAIT_MS_MAX}")));
+        return Err(AdminError::Invalid(format!(
+            "`wait_ms` is at most {WAIT_MS_MAX}, and so is `reply_wait_ms`"
+        )));
     }
     operator
         .waiting_place(operator.final_topic(topic), WAITING_MAX)
         .map(Some)
         .ok_or_else(|| {
             AdminError::Unavailable(format!(
-                "{WAITING_MAX} requests wait for receipts already, so nothing was published: try again, or \
-             subscribe to $SYS/receipts/#"
+                "{WAITING_MAX} requests wait already, so nothing was published: try again, or subscribe \
+                 to $SYS/receipts/# and the response topics"
             ))
         })
 }
@@ -243,8 +316,12 @@ pub(crate) async fn retain(
             "restore retained messages: publish them instead",
         )?;
     }
-    if messages.iter().any(|message| message.wait_ms.is_some()) {
-        return Err(AdminError::invalid("`wait_ms` is only for /api/v1/publish"));
+    let is_for_publish =
+        |one: &Message| one.wait_ms.or(one.reply_wait_ms).is_some() || one.idempotency_key.is_some();
+    if messages.iter().any(is_for_publish) {
+        return Err(AdminError::invalid(
+            "`wait_ms` is only for /api/v1/publish, as are `reply_wait_ms` and `idempotency_key`",
+        ));
     }
     let operator = this.ready()?;
     let topics = topics_of(&messages);
@@ -268,7 +345,7 @@ async fn retain_and_audit(
         .map(|message| message.payload.is_empty().then(|| message.topic.clone()))
         .collect();
     let outcomes = operator
-        .retain(new_messages(messages)?, only_missing, lines)
+        .retain(new_messages(messages, None)?, only_missing, lines)
         .await;
     let mut topics: Vec<String> = Vec::new();
     for (topic, outcome) in deletions.into_iter().zip(&outcomes) {
@@ -305,22 +382,29 @@ pub(crate) async fn watch(
             if client.as_ref().is_some_and(|client| *client != watched.client) {
                 continue;
             }
-            let (payload, encoding) = encode(&watched.payload);
-            let watched = Watched {
-                at_ms: operator.date_of(watched.at_ms).unix_ms(),
-                client_id: watched.client,
-                topic: watched.topic,
-                qos: watched.qos,
-                retain: watched.retain,
-                payload,
-                encoding,
-            };
-            if sender.send(watched).await.is_err() {
+            if sender.send(watched_view(&operator, watched)).await.is_err() {
                 return;
             }
         }
     });
     Ok(stream(receiver, access))
+}
+
+fn watched_view(operator: &Operator, watched: operator::Watched) -> Watched {
+    let (payload, encoding) = encode(&watched.payload);
+    let pairs = watched.properties.user_properties.iter();
+    Watched {
+        at_ms: operator.date_of(watched.at_ms).unix_ms(),
+        client_id: watched.client,
+        topic: watched.topic,
+        qos: watched.qos,
+        retain: watched.retain,
+        payload,
+        encoding,
+        user_properties: pairs
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect(),
+    }
 }
 
 /// Checks the topic filter of a list. An empty one stands for all topics.
@@ -346,8 +430,18 @@ fn topics_of(messages: &[Message]) -> Vec<String> {
     messages.iter().map(|message| message.topic.clone()).collect()
 }
 
-fn new_messages(messages: Vec<Message>) -> Result<Vec<NewMessage>, AdminError> {
-    messages.into_iter().map(new_message).collect()
+/// `sender` is the caller, if the messages are published.
+fn new_messages(messages: Vec<Message>, sender: Option<&Granted>) -> Result<Vec<NewMessage>, AdminError> {
+    let convert = |mut message: Message| {
+        let key = sender.zip(message.idempotency_key.take());
+        Ok(NewMessage {
+            token_name: sender.and_then(|sender| sender.name.clone()),
+            tenant: sender.and_then(|sender| sender.tenant.clone()),
+            key: key.map(|(sender, text)| sender.key(text)),
+            ..new_message(message)?
+        })
+    };
+    messages.into_iter().map(convert).collect()
 }
 
 fn new_message(message: Message) -> Result<NewMessage, AdminError> {
@@ -390,12 +484,9 @@ fn new_message(message: Message) -> Result<NewMessage, AdminError> {
         expiry_s: message.expires_in_s,
         properties,
         properties_wire,
-        token_name: None,
-        tenant: None,
         wait: message.wait_ms.map(|ms| Duration::from_millis(ms.into())),
         wait_for: message.wait_for,
-        accepted_ms: None,
-        id: None,
+        ..NewMessage::default()
     })
 }
 

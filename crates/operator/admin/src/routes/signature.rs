@@ -6,7 +6,7 @@ use api::Untyped;
 use axum::Extension;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path};
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{ErrorResponse, NoContent, Response};
 use bytes::Bytes;
 
@@ -78,6 +78,7 @@ arguments! {
     for<T> (Extension<T>) => Rest;
     for<T> (ConnectInfo<T>) => Rest;
     (Result<Bytes, BytesRejection>) => Rest;
+    (HeaderMap) => Rest;
     (Lines) => Rest;
     (Lists) => Rest;
     (Scope) => Rest;

@@ -44,7 +44,8 @@ pub(super) enum Wait {
     Lookup(RouteLookup),
 }
 
-/// Retained messages that are being published. Without messages, it only waits for earlier ones.
+/// Retained messages, or messages with keys, that are being published. Without messages, it only
+/// waits for earlier ones.
 pub(super) struct RetainedBatch {
     messages: Vec<Summary>,
     /// The wait for the client's messages in the outbox, which comes first. It yields false if the
@@ -239,12 +240,14 @@ impl Publishing {
         let Some(first) = self.work.pending.front() else {
             return false;
         };
-        let is_retained = first.message.retain;
+        let has_key = first.key.is_some();
+        let is_retained = first.message.retain && !has_key;
+        let leaves_in_batch = is_retained || has_key;
         let awaits_pubrel = first.awaits_pubrel;
         let follows_qos_0 = first.follows_qos_0;
-        let follows_qos_2 = is_retained || self.follows_qos_2(&first.message);
-        let shares_topic = is_retained || self.order.may_have_qos_2(first.message.publication.topic());
-        if (is_retained || follows_qos_0) && self.await_qos_0(&client.handle, CONFIRM_TIMEOUT) {
+        let follows_qos_2 = leaves_in_batch || self.follows_qos_2(&first.message);
+        let shares_topic = leaves_in_batch || self.order.may_have_qos_2(first.message.publication.topic());
+        if (leaves_in_batch || follows_qos_0) && self.await_qos_0(&client.handle, CONFIRM_TIMEOUT) {
             return true;
         }
         let has_unanswered = self.work.batches_under_way > 0;
@@ -271,9 +274,8 @@ impl Publishing {
         }
         // Released QoS 2 messages travel through an outbox, so their numbers have to be known.
         // Another node may route a retained message, so earlier messages have to arrive first.
-        if self.work.releases_under_way > 0
-            || is_retained && has_unanswered && !client.node.cluster.is_alone()
-        {
+        let may_overtake = has_key || is_retained && !client.node.cluster.is_alone();
+        if self.work.releases_under_way > 0 || may_overtake && has_unanswered {
             return false;
         }
         if is_retained && self.request_lock(client) {
@@ -281,7 +283,9 @@ impl Publishing {
         }
         let released = self.released.swap(0, Ordering::AcqRel);
         self.order.follows_outbox = false;
-        if is_retained {
+        if has_key {
+            self.publish_keyed(client, released);
+        } else if is_retained {
             let batch = self.take_retained_batch(client.handle.shards());
             self.publish_retained(client, batch, released);
         } else if released > 0 {
@@ -301,7 +305,7 @@ impl Publishing {
             .work
             .pending
             .iter()
-            .take_while(|one| one.message.retain && !one.awaits_pubrel)
+            .take_while(|one| one.message.retain && !one.takes_outbox())
             .map(path);
         let first = retained.next();
         let mut length = 1 + retained.take_while(|next| Some(*next) == first).count();
@@ -378,16 +382,27 @@ impl Publishing {
         });
         let retained: Vec<_> = retained.collect();
         let dispatcher = Arc::clone(&client.node.dispatcher);
+        let published = async move { retained_order::publish(&dispatcher, retained).await };
+        self.await_batch(client, messages, behind, Box::pin(published));
+    }
+
+    /// Makes pending messages wait for a batch, which begins when the outbox has passed `behind`.
+    pub(super) fn await_batch(
+        &mut self,
+        client: &Client,
+        messages: Vec<Summary>,
+        behind: u64,
+        published: BoxFuture<'static, Vec<RoutingResult>>,
+    ) {
         let outbox = (behind > 0).then(|| {
             let shards = Arc::clone(client.handle.shards());
             let shard = client.handle.shard;
             async move { shards.outbox_delivered(shard, behind).await }.boxed()
         });
-        let published = async move { retained_order::publish(&dispatcher, retained).await };
         self.work.wait = Some(Box::new(Wait::Retained(RetainedBatch {
             messages,
             outbox,
-            published: Box::pin(published),
+            published,
         })));
     }
 

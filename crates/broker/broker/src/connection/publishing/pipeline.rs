@@ -104,7 +104,10 @@ impl Publishing {
     /// batch.
     pub(super) fn gathers_batch(&self) -> bool {
         let pending = &self.work.pending;
-        (self.has_retained_batch() || pending.front().is_some_and(|first| first.message.retain))
+        (self.has_retained_batch()
+            || pending
+                .front()
+                .is_some_and(|first| first.message.retain || first.key.is_some()))
             && pending.len() < GATHERED_MAX
             && total_bytes(pending.iter()) < GATHERED_BYTES_MAX
     }
@@ -121,7 +124,7 @@ impl Publishing {
             .work
             .pending
             .iter()
-            .take_while(|one| !one.awaits_pubrel)
+            .take_while(|one| !one.takes_outbox())
             .count();
         let retained = self.work.pending.range(..length).filter(|one| one.message.retain);
         if !needs_lock(shards, retained) {

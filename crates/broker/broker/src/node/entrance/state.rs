@@ -11,6 +11,7 @@ use super::{Node, PendingSession, SMALL_WILL_BYTES};
 use crate::limits::decision::{Fault, NotStored};
 use crate::limits::refusal::{Limited, Rejected};
 use crate::limits::tenants::Tenant;
+use crate::routing::mailbox::LiveMessage;
 
 /// Time limit for `await_pace`, and the pause between its checks.
 const PACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -80,6 +81,19 @@ impl Node {
             (true, _) => self.refuses_state(),
         };
         quota.ask(&self.cluster, sessions_max, tenant, short)
+    }
+
+    /// Admits the idempotency key of an admitted message, and charges its copy in the outbox.
+    pub(crate) fn admit_key(&self, message: &LiveMessage) -> Result<(), NotStored> {
+        if let Some(lacking) = self.lacks_for_state() {
+            return self.counted(Err(NotStored::Refused(lacking)));
+        }
+        if let Some(overdrawn) = self.refuses_state() {
+            return self.counted(Err(NotStored::Behind(overdrawn)));
+        }
+        let copy = Size::new(message.uncharged_bytes() as u64, 0);
+        self.cluster.room().charge(Item::Key.cost(0) + copy);
+        Ok(())
     }
 
     /// Charges the routes to this node of a resumed session. They are never refused: its client has

@@ -1,4 +1,4 @@
-//! The places of the API requests that wait for receipts, or watch messages.
+//! The places of the API requests that wait for receipts or a reply, or watch messages.
 //!
 //! If all are taken, a tenant gets one from the tenant that holds the most. A watch that loses its
 //! place ends. A waiting request has published its messages, so it gets the receipts so far.

@@ -2,6 +2,7 @@
 //! same as an acknowledgement in MQTT: the message is committed for every persistent session, and
 //! received by every node with a matching connection.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,14 @@ use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
 use mqtt_topic::{TopicName, TopicSpace};
 
+use super::keys::KEYS_NEED_UPGRADE;
 use super::{Feed, Operator, ReceiptTally, Runner, WaitingPlace};
 use crate::limits::decision::{Decision, Fault, NotStored};
 use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 use crate::node::entrance::{self, Candidate};
+use crate::node::idempotency::{IdempotencyKey, KeyUse, KeyedMessage};
 use crate::observe::cause::Cause;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
@@ -66,6 +69,8 @@ pub struct NewMessage {
     pub accepted_ms: Option<u64>,
     /// The id for its receipts, if it has to be the same in a repeat.
     pub id: Option<String>,
+    /// Its idempotency key. All messages of a request have the same sender.
+    pub key: Option<IdempotencyKey>,
 }
 
 impl NewMessage {
@@ -148,6 +153,52 @@ pub struct Published {
     pub receipts: Option<ReceiptTally>,
 }
 
+impl From<Outcome> for Published {
+    fn from(outcome: Outcome) -> Self {
+        Self {
+            outcome,
+            id: None,
+            timer: None,
+            receipts: None,
+        }
+    }
+}
+
+/// The messages of a request after `validate`. Each list has an entry for each message.
+#[derive(Default)]
+struct Validated {
+    /// The message, if it is admitted or may be a repeat.
+    live: Vec<Option<LiveMessage>>,
+    keys: Vec<Option<Box<KeyUse>>>,
+    outcomes: Vec<Outcome>,
+}
+
+impl Validated {
+    fn push(&mut self, message: Option<LiveMessage>, key: Option<Box<KeyUse>>, outcome: Outcome) {
+        self.live.push(message);
+        self.keys.push(key);
+        self.outcomes.push(outcome);
+    }
+}
+
+/// The way of a message to its destinations. Messages of one path stay in order.
+#[derive(Clone, Copy, PartialEq)]
+enum Path {
+    Direct,
+    Retained,
+    Keyed,
+}
+
+impl Path {
+    fn of(message: &LiveMessage, has_key: bool) -> Self {
+        match (has_key, message.retain) {
+            (true, _) => Self::Keyed,
+            (false, true) => Self::Retained,
+            (false, false) => Self::Direct,
+        }
+    }
+}
+
 impl Operator {
     /// Publishes messages in order, and returns once all destinations have answered. Retained
     /// messages are stored before they are delivered.
@@ -161,55 +212,38 @@ impl Operator {
         if waits.iter().any(|(wait, ..)| wait.is_some())
             && let Err(error) = self.subscribe_to_receipts().await
         {
-            let failed = Published {
-                outcome: Outcome::Failed(error.to_string()),
-                id: None,
-                timer: None,
-                receipts: None,
-            };
-            return vec![failed; messages.len()];
+            return vec![Outcome::Failed(error.to_string()).into(); messages.len()];
         }
-        let (live, outcomes) = self.validate(Source::Api, messages).await;
-        let mut pending = Vec::new();
-        for (message, (wait, receiver, tenant)) in live.iter().map(Option::as_ref).zip(waits) {
-            let tracked = message.filter(|message| self.node.dispatcher.tracked.covers(message));
-            let id = tracked.and_then(|message| id_of(&message.publication));
-            let timer = message
-                .and_then(|message| message.timer.as_ref())
-                .map(|timer| timer.id.clone());
-            let waiter = match (tracked, &id, wait) {
-                (Some(message), Some(id), Some(wait)) => Some((
-                    self.waiter(id.clone(), message.publication.topic().clone(), receiver, tenant),
-                    began + wait,
-                )),
-                _ => None,
-            };
-            pending.push((id, timer, waiter));
+        if messages.iter().any(|message| message.key.is_some()) && !self.node.has_keys() {
+            return vec![Outcome::Failed(KEYS_NEED_UPGRADE.to_owned()).into(); messages.len()];
+        }
+        let validated = self.validate(Source::Api, messages).await;
+        let mut waiters = Vec::new();
+        for (message, (wait, receiver, tenant)) in validated.live.iter().zip(waits) {
+            waiters.push(message.as_ref().zip(wait).and_then(|(message, wait)| {
+                let topic = message.publication.topic().clone();
+                let waiter = self.waiter(id_of(&message.publication)?, topic, receiver, tenant);
+                Some((waiter, began + wait))
+            }));
         }
         let mut lookups = Vec::new();
-        for (_, _, waiter) in &mut pending {
-            if let Some((waiter, _)) = waiter {
-                lookups.push(self.look_up_receiver(waiter));
-            }
+        for (waiter, _) in waiters.iter_mut().flatten() {
+            lookups.push(self.look_up_receiver(waiter));
         }
         join_all(lookups).await;
-        let outcomes = self.send_all(Source::Api, live, outcomes).await;
-        let results = outcomes
+        let results = self.send_all(Source::Api, validated).await;
+        let results = results
             .into_iter()
-            .zip(pending)
-            .map(|(outcome, (id, timer, waiter))| async move {
-                let receipts = match (&outcome, waiter.zip(place)) {
-                    (Outcome::Done(_), Some(((waiter, deadline), place))) => {
-                        self.await_receipts(waiter, deadline, place).await
-                    }
-                    _ => None,
-                };
-                Published {
-                    outcome,
-                    id,
-                    timer,
-                    receipts,
+            .zip(waiters)
+            .map(|(mut published, waiter)| async move {
+                // A repeat has the id of its first attempt, whose receipts may have passed.
+                if let (Outcome::Done(_), Some((waiter, deadline)), Some(place)) =
+                    (&published.outcome, waiter, place)
+                    && published.id.as_ref() == Some(&waiter.id)
+                {
+                    published.receipts = self.await_receipts(waiter, deadline, place).await;
                 }
+                published
             });
         join_all(results).await
     }
@@ -217,43 +251,104 @@ impl Operator {
     /// Publishes for an integration.
     pub async fn publish_as(&self, runner: Runner<'_>, messages: Vec<NewMessage>) -> Vec<Outcome> {
         let source = Source::Integration(runner);
-        let (live, outcomes) = self.validate(source, messages).await;
-        self.send_all(source, live, outcomes).await
+        let validated = self.validate(source, messages).await;
+        let results = self.send_all(source, validated).await;
+        results.into_iter().map(|published| published.outcome).collect()
     }
 
-    /// Publishes the messages that `validate` has admitted, and replaces their outcomes.
-    fn send_all<'a>(
-        &'a self,
-        source: Source<'a>,
-        live: Vec<Option<LiveMessage>>,
-        mut outcomes: Vec<Outcome>,
-    ) -> BoxFuture<'a, Vec<Outcome>> {
+    /// Publishes validated messages. Neighbours that take the same path go together.
+    fn send_all<'a>(&'a self, source: Source<'a>, validated: Validated) -> BoxFuture<'a, Vec<Published>> {
         Box::pin(async move {
-            let mut live = live.into_iter().enumerate().peekable();
-            while let Some(retain) = live.peek().map(|(_, message)| is_retained(message)) {
+            let Validated { live, keys, outcomes } = validated;
+            let mut results = Vec::from_iter(outcomes.into_iter().map(Published::from));
+            let mut rest = VecDeque::new();
+            for (index, (message, key)) in live.into_iter().zip(keys).enumerate() {
+                rest.extend(message.map(|message| (index, message, key)));
+            }
+            while let Some(path) = rest
+                .front()
+                .map(|(_, message, key)| Path::of(message, key.is_some()))
+            {
                 let mut indexes = Vec::new();
-                let mut batch = Vec::new();
-                while let Some((index, message)) = live.next_if(|(_, message)| is_retained(message) == retain)
+                let mut messages = Vec::new();
+                let mut keys = Vec::new();
+                while let Some((index, message, key)) =
+                    rest.pop_front_if(|(_, message, key)| Path::of(message, key.is_some()) == path)
                 {
-                    if let Some(message) = message {
-                        indexes.push((index, self.node.dispatcher.tracked.covers(&message)));
-                        batch.push(message);
-                    }
+                    self.count_published(source, &message);
+                    indexes.push(index);
+                    messages.push(message);
+                    keys.extend(key);
                 }
-                let results =
-                    cluster::timeout_despite_stall(RESULTS_TIMEOUT, self.send(source, batch, retain)).await;
-                let results = results.unwrap_or_default();
-                for (position, (index, is_tracked)) in indexes.into_iter().enumerate() {
-                    outcomes[index] = results.get(position).map_or_else(unanswered, |result| {
-                        // Shards give any other message back without a receipt.
-                        let is_reported = is_tracked && retain;
-                        outcome_of(result, source, retain, is_reported)
-                    });
+                let sent = match path {
+                    Path::Keyed => self.send_keyed(messages, keys).await,
+                    _ => self.send_unkeyed(source, messages, path == Path::Retained).await,
+                };
+                for (index, published) in indexes.into_iter().zip(sent) {
+                    results[index] = published;
                 }
             }
-            self.fail_without_lease(&mut outcomes);
-            outcomes
+            self.fail_without_lease(results.iter_mut().map(|published| &mut published.outcome));
+            results
         })
+    }
+
+    fn count_published(&self, source: Source<'_>, LiveMessage { publication, .. }: &LiveMessage) {
+        let bytes = publication.payload_len() as u64;
+        let top = &self.node.metrics.top;
+        top.published(
+            source.publisher(),
+            publication.topic().as_str(),
+            bytes,
+            self.node.steady_ms(),
+        );
+    }
+
+    async fn send_unkeyed(
+        &self,
+        source: Source<'_>,
+        messages: Vec<LiveMessage>,
+        retain: bool,
+    ) -> Vec<Published> {
+        let mut all = Vec::new();
+        for message in &messages {
+            let is_tracked = self.node.dispatcher.tracked.covers(message);
+            all.push(Published {
+                id: is_tracked.then(|| id_of(&message.publication)).flatten(),
+                timer: message.timer.as_ref().map(|timer| timer.id.clone()),
+                ..unanswered().into()
+            });
+        }
+        let results =
+            cluster::timeout_despite_stall(RESULTS_TIMEOUT, self.send(source, messages, retain)).await;
+        for (published, result) in all.iter_mut().zip(results.unwrap_or_default()) {
+            // Shards give any other message back without a receipt.
+            let is_reported = published.id.is_some() && retain;
+            published.outcome = outcome_of(&result, source, retain, is_reported);
+        }
+        all
+    }
+
+    async fn send_keyed(
+        &self,
+        messages: Vec<LiveMessage>,
+        keys: impl IntoIterator<Item = Box<KeyUse>>,
+    ) -> Vec<Published> {
+        let mut all = vec![Published::from(unanswered()); messages.len()];
+        let keyed = messages.into_iter().zip(keys).map(|(message, key)| KeyedMessage {
+            stored: to_owned(&message, PUBLISHER, &self.owner_of(&message)),
+            message,
+            key,
+        });
+        let published = self.node.publish_once("", keyed.collect());
+        let replies = cluster::timeout_despite_stall(RESULTS_TIMEOUT, published).await;
+        for (published, (reply, first)) in all.iter_mut().zip(replies.unwrap_or_default()) {
+            published.outcome = outcome_of(&RoutingResult::failed(reply), Source::Api, false, false);
+            let first = first.unwrap_or_default();
+            published.id = Some(first.id).filter(|id| !id.is_empty());
+            published.timer = Some(first.timer).filter(|timer| !timer.is_empty());
+        }
+        all
     }
 
     /// The size in bytes beyond which a message is refused.
@@ -264,12 +359,6 @@ impl Operator {
     /// Publishes messages that are either all retained or all not retained.
     async fn send(&self, source: Source<'_>, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
         let publisher = source.publisher();
-        let now_ms = self.node.steady_ms();
-        for LiveMessage { publication, .. } in &messages {
-            let bytes = publication.payload_len() as u64;
-            let top = &self.node.metrics.top;
-            top.published(publisher, publication.topic().as_str(), bytes, now_ms);
-        }
         let login = proto::Login {
             user: String::new(),
             is_bridge: true,
@@ -319,13 +408,15 @@ impl Operator {
             retain: true,
             ..message
         });
-        let (live, mut outcomes) = self.validate(Source::Restore, retained.collect()).await;
+        let Validated {
+            live, mut outcomes, ..
+        } = self.validate(Source::Restore, retained.collect()).await;
         // This comes first, because a repeated request no longer finds the deleted messages.
         if !only_missing && let Err(error) = self.tell_bridges(&live).await {
             return vec![Outcome::Failed(error.to_string()); outcomes.len()];
         }
         self.store(&live, only_missing, lines, &mut outcomes).await;
-        self.fail_without_lease(&mut outcomes);
+        self.fail_without_lease(outcomes.iter_mut());
         outcomes
     }
 
@@ -357,27 +448,25 @@ impl Operator {
         tenant.map_or(Owner::NOBODY, |tenant| tenant.owner())
     }
 
-    /// Checks messages against MQTT and the quotas. Both results have an entry for each message:
-    /// the message if it is admitted, and its outcome so far.
-    fn validate<'a>(
-        &'a self,
-        source: Source<'a>,
-        messages: Vec<NewMessage>,
-    ) -> BoxFuture<'a, (Vec<Option<LiveMessage>>, Vec<Outcome>)> {
+    /// Checks messages against MQTT and the quotas.
+    fn validate<'a>(&'a self, source: Source<'a>, messages: Vec<NewMessage>) -> BoxFuture<'a, Validated> {
         Box::pin(async move {
             let space = messages.first().and_then(|message| message.tenant.clone());
             let tenant = space.map(|space| self.tenant(space));
             let mut checked = Vec::new();
             for message in messages {
-                let source_at_entrance = source.at_entrance(tenant.as_deref(), message.accepted_ms);
-                checked.push(self.live_message(source, message).and_then(|live| {
+                let source_at_entrance = match message.key {
+                    Some(_) => entrance::Source::Keyed(tenant.as_deref()),
+                    None => source.at_entrance(tenant.as_deref(), message.accepted_ms),
+                };
+                checked.push(self.live_message(source, message).and_then(|(live, key)| {
                     check_topics(tenant.as_deref(), &live.publication)?;
                     let owner = live.has_owner().then(|| self.owner_of(&live));
-                    Ok((source_at_entrance, live, owner))
+                    Ok((source_at_entrance, live, owner, key))
                 }));
             }
             let mut candidates = Vec::new();
-            for (source, message, owner) in checked.iter_mut().flatten() {
+            for (source, message, owner, _) in checked.iter_mut().flatten() {
                 candidates.push(Candidate {
                     source: *source,
                     message,
@@ -385,24 +474,37 @@ impl Operator {
                 });
             }
             let mut results = self.node.admit(candidates).await.into_iter();
-            let mut admitted = |live| match results.next().map(|result| result.map_err(NotStored::limit)) {
-                Some(Err(limited)) => {
-                    if let (Some(tenant), Limited::StoredPerTenant) = (&tenant, limited) {
-                        tenant.count(&self.node.audit.tenants).refused();
+            let mut validated = Validated::default();
+            for message in checked {
+                let (_, live, _, mut key) = match message {
+                    Ok(message) => message,
+                    Err(reason) => {
+                        validated.push(None, None, Outcome::Refused(reason));
+                        continue;
                     }
-                    (None, outcome_of_limit(limited, source))
+                };
+                let admitted = results.next().unwrap_or(Ok(()));
+                if let (Some(tenant), Err(NotStored::Refused(Limited::StoredPerTenant))) = (&tenant, admitted)
+                {
+                    tenant.count(&self.node.audit.tenants).refused();
                 }
-                _ => (Some(live), Outcome::Done(true)),
-            };
-            let validated = checked.into_iter().map(|message| match message {
-                Ok((_, live, _)) => admitted(live),
-                Err(reason) => (None, Outcome::Refused(reason)),
-            });
-            validated.unzip()
+                if let Some(key) = &mut key {
+                    key.admitted = admitted;
+                } else if let Err(cause) = admitted {
+                    validated.push(None, None, outcome_of_limit(cause.limit(), source));
+                    continue;
+                }
+                validated.push(Some(live), key, Outcome::Done(true));
+            }
+            validated
         })
     }
 
-    fn live_message(&self, source: Source<'_>, message: NewMessage) -> Result<LiveMessage, String> {
+    fn live_message(
+        &self,
+        source: Source<'_>,
+        message: NewMessage,
+    ) -> Result<(LiveMessage, Option<Box<KeyUse>>), String> {
         let live = self.node.live();
         let topic = TopicName::parse(message.topic.as_str().into()).map_err(|error| error.to_string())?;
         if topic.is_reserved() {
@@ -432,7 +534,7 @@ impl Operator {
             limits.user_properties_max = limits.user_properties_max.saturating_add(ADDED_MAX);
         }
         let checked = live.session.check_message((publication, qos, retain), limits);
-        let mut publication = checked.map_err(|error| explain(&error))?;
+        let publication = checked.map_err(|error| explain(&error))?;
         let via = match (source, message.token_name) {
             (Source::Integration(runner), _) => runner
                 .publisher
@@ -441,20 +543,19 @@ impl Operator {
             (_, Some(name)) => format!("api/{name}"),
             (_, None) => "api".to_owned(),
         };
-        let timer = if source == Source::Restore {
-            None
-        } else {
-            self.node.take_timer(&via, &mut publication)?
-        };
         let mut new = LiveMessage {
             publication,
             qos,
             retain,
             expires_at: None,
-            timer,
+            timer: None,
             is_charged: false,
             has_default_expiry: false,
         };
+        let key = message.key.map(|key| KeyUse::new(key, &new));
+        if source != Source::Restore {
+            new.timer = self.node.take_timer(&via, &mut new.publication)?;
+        }
         if is_saved {
             new.expires_at = expires_at(&new.publication, self.now_ms());
         } else {
@@ -472,7 +573,7 @@ impl Operator {
         if message.wait.is_some() {
             self.check_wait(&new)?;
         }
-        Ok(new)
+        Ok((new, key))
     }
 
     /// Checks that a message will have receipts soon.
@@ -532,14 +633,11 @@ impl Operator {
     }
 
     /// Without its lease, the node must not confirm anything: turns successes into failures.
-    fn fail_without_lease(&self, outcomes: &mut [Outcome]) {
+    fn fail_without_lease<'a>(&self, outcomes: impl Iterator<Item = &'a mut Outcome>) {
         if self.node.cluster.may_acknowledge() {
             return;
         }
-        for outcome in outcomes
-            .iter_mut()
-            .filter(|outcome| matches!(outcome, Outcome::Done(_)))
-        {
+        for outcome in outcomes.filter(|outcome| matches!(outcome, Outcome::Done(_))) {
             *outcome =
                 Outcome::Failed("this node has lost contact with a majority of the cluster".to_owned());
         }
@@ -560,11 +658,6 @@ fn check_topics(tenant: Option<&Tenant>, message: &Publication) -> Result<(), St
         )),
         None => Ok(()),
     }
-}
-
-/// Whether a message is retained. Refused messages (`None`) do not matter here.
-fn is_retained(message: &Option<LiveMessage>) -> bool {
-    message.as_ref().is_some_and(|message| message.retain)
 }
 
 fn outcome_of_limit(limited: Limited, source: Source<'_>) -> Outcome {
@@ -592,6 +685,8 @@ fn outcome_of(result: &RoutingResult, source: Source<'_>, is_retained: bool, is_
         Ok(Decision::Taken) => return Outcome::Done(true),
         Ok(Decision::NoSubscribers) => return Outcome::Done(false),
         Ok(Decision::Refused) => return lasting("refused by the shard of its topic".to_owned()),
+        Ok(Decision::BadKey(problem)) => return Outcome::Refused(problem.as_str().to_owned()),
+        Ok(Decision::NoRoomForKey(limited)) => return outcome_of_limit(limited, source),
         Ok(Decision::TooManyCopies) | Err(Fault::Congested) => "a destination is congested: try again later",
         _ => return unanswered(),
     };

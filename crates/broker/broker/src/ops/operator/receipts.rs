@@ -136,7 +136,7 @@ impl Waiters {
 /// Collects the receipts of one message until it is dropped.
 pub(super) struct Waiter {
     waiters: Arc<Waiters>,
-    id: String,
+    pub(super) id: String,
     topic: TopicName,
     /// The only receiver that counts.
     receiver: Option<String>,

@@ -86,6 +86,8 @@ async fn remove_some(
             Err(error) => return Err(error.to_string()),
         }
     }
+    let forgotten = operator.forget_keys(space.name()).await;
+    forgotten.map_err(|error| error.to_string())?;
     // Timers and wills may have stored messages during this step.
     record_deletion(operator, space).await?;
     operator.cluster().ops().forget_tenant(space.name()).await;

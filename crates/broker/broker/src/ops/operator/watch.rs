@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use cluster::ProposeError;
-use mqtt_codec::QoS;
+use mqtt_codec::{MessageProperties, QoS};
 use mqtt_topic::TopicFilter;
 use smallvec::SmallVec;
 
@@ -49,6 +49,8 @@ pub struct Watched {
     pub retain: bool,
     /// Payload.
     pub payload: Bytes,
+    /// MQTT 5.0 properties.
+    pub properties: MessageProperties,
 }
 
 /// A running watch; it ends when it is dropped. If the reader is too slow, messages are dropped and
@@ -79,6 +81,13 @@ impl Operator {
 
     /// Starts a watch that does not count towards `WATCHES_MAX`.
     pub(super) async fn subscribe_to(&self, filter: &str, bytes_max: usize) -> Result<Watch, WatchError> {
+        let watch = self.subscribe_here(filter, bytes_max)?;
+        self.node.cluster.routes().announced(&[filter], None).await?;
+        Ok(watch)
+    }
+
+    /// Starts a watch of which the other nodes may not know yet.
+    pub(super) fn subscribe_here(&self, filter: &str, bytes_max: usize) -> Result<Watch, WatchError> {
         let filter =
             TopicFilter::parse(filter.into()).map_err(|error| WatchError::Filter(error.to_string()))?;
         let node = Arc::clone(&self.node);
@@ -103,21 +112,14 @@ impl Operator {
         };
         node.dispatcher.router.subscribe(&filter, subscriber);
         node.cluster.routes().add_subscriber(filter.as_str(), false);
-        let watch = Watch {
+        Ok(Watch {
             node,
             filter,
             mailbox,
             events: Vec::new(),
             pending: VecDeque::new(),
             place: None,
-        };
-        watch
-            .node
-            .cluster
-            .routes()
-            .announced(&[watch.filter.as_str()], None)
-            .await?;
-        Ok(watch)
+        })
     }
 }
 
@@ -154,6 +156,7 @@ impl Watch {
                 qos: message.qos as u8,
                 retain: message.retain,
                 payload: message.publication.payload(),
+                properties: message.publication.properties(),
             }));
         }
         match self.pending.pop_front() {

@@ -50,7 +50,9 @@ impl OrderKeys {
         let stored = &message.publication;
         let client = key_of(&stored.publisher);
         let client = match message.kind {
-            OutboxKind::Plain | OutboxKind::Will(_) | OutboxKind::Shared(_) => {
+            // All requests to the API have this publisher, and must not hold each other up.
+            OutboxKind::Keyed(_) if stored.publisher.is_empty() => None,
+            OutboxKind::Plain | OutboxKind::Keyed(_) | OutboxKind::Will(_) | OutboxKind::Shared(_) => {
                 Some(OrderKey::Publisher(client))
             }
             OutboxKind::Presence(_) => Some(OrderKey::Presence(client)),

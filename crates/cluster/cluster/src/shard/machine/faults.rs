@@ -38,6 +38,10 @@ fn change_fields(faults: FaultInjection, command: &mut Command, now_ms: u64) {
         Command::Disconnect(disconnect) => {
             fault!(faults, forgets_sent => disconnect.sent_before = Some(0));
         }
+        Command::PublishOnce(publish) => {
+            let unique = publish.key.iter().copied().take(24).chain(now_ms.to_be_bytes());
+            fault!(faults, forgets_keys => publish.key = unique.collect());
+        }
         Command::SetTimer(set) => {
             let Some(timer) = set
                 .publication

@@ -195,6 +195,7 @@ fn outbox_message(item: OutboxItem, mut publication: Publication) -> OutboxMessa
     let kind = match item.body {
         OutboxBody::Message(_) | OutboxBody::Will(_, None) => OutboxKind::Plain,
         OutboxBody::Will(_, Some(author)) => OutboxKind::Will(author),
+        OutboxBody::Keyed(_, user) => OutboxKind::Keyed(user),
         OutboxBody::Shared(_, share) => OutboxKind::Shared(share),
         OutboxBody::Presence(event) => OutboxKind::Presence(event),
         OutboxBody::Receipt(receipt) => OutboxKind::Receipt(receipt),
