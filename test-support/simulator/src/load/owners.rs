@@ -157,7 +157,7 @@ impl Pump {
     async fn visit(&self, app: Option<usize>) -> Result<()> {
         let (world, name) = (&self.world, &self.name);
         let stamped =
-            |topic: &str, after_ms| Message::new(topic, (world.elapsed_ms() + after_ms).to_string());
+            |topic: &str, after_ms: u64| Message::new(topic, (world.elapsed_ms() + after_ms).to_string());
         let (state, command) = (format!("$pumps/{name}/state"), format!("$pumps/{name}/command"));
         let timer = || stamped(&format!("$delayed/{DELAY_S}/{command}"), DELAY_MS_MIN).qos(1);
         let began_ms = world.elapsed_ms();
@@ -188,7 +188,7 @@ impl Pump {
                 let Packet::Publish(publish) = packet? else {
                     continue;
                 };
-                let earliest_ms: u64 = std::str::from_utf8(publish.publication.payload())?.parse()?;
+                let earliest_ms: u64 = std::str::from_utf8(publish.publication.payload_slice())?.parse()?;
                 // A queued message passes no earlier than the app connects.
                 let earliest_ms = app.map_or(earliest_ms, |_| earliest_ms.max(began_ms));
                 self.note(publish.publication.topic().as_str(), earliest_ms);
