@@ -46,7 +46,7 @@ fn listeners_and_limits_are_converted() {
     assert!(config.listeners[1].demands_certificates());
     assert_eq!(config.auth.order, [AuthMethod::Password]);
     assert_eq!(config.limits.connections_max, 300);
-    assert_eq!(config.limits.publish_messages_per_second_max, 10);
+    assert_eq!(config.limits.publish_messages_per_second_max, config::Rate(10.0));
     assert_eq!(config.limits.subscriptions_per_client_max, 5);
     assert_eq!(config.limits.packet_size_max.get(), 1 << 20);
     assert!(config.mqtt.maximum_qos == 1 && !config.mqtt.wildcard_subscription_available);
@@ -258,7 +258,7 @@ fn version_4_keeps_its_zones_users_and_rules() {
         listeners.collect::<Vec<_>>(),
         [(Some(false), false), (Some(true), true)]
     );
-    assert_eq!(config.limits.publish_messages_per_second_max, 10);
+    assert_eq!(config.limits.publish_messages_per_second_max, config::Rate(10.0));
 
     let without_file = ("data/loaded_modules", "{emqx_mod_presence, true}.");
     version_4(&[plugins, ("users", &export), without_file]).decides("anna", &[], &["pub own/anna/a"]);
