@@ -4,29 +4,30 @@ use std::fmt;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-type Check = Box<dyn Fn() -> bool + Send + Sync>;
-type BlockerCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
-type LoadCheck = Box<dyn Fn() -> u8 + Send + Sync>;
-
 /// Overload level from which new connections are refused.
 const REFUSING_LEVEL: u8 = 2;
 
-/// The health of this process.
-#[derive(Default)]
-pub struct Health {
-    ready_check: OnceLock<Check>,
-    overload_check: OnceLock<LoadCheck>,
-    drain_check: OnceLock<Check>,
-    closed_check: OnceLock<Check>,
-    blocker_check: OnceLock<BlockerCheck>,
-    was_ready: AtomicBool,
-    stopping: AtomicBool,
+/// The present state of the broker, as far as probes show it.
+#[derive(Clone, Default)]
+pub struct Condition {
+    /// Whether it can serve clients.
+    pub is_ready: bool,
+    /// Whether the node is being drained or is out of service.
+    pub is_draining: bool,
+    /// Whether the cluster waits for a restore.
+    pub awaits_restore: bool,
+    /// 0 is normal, and from 2 on new connections are refused.
+    pub overload_level: u8,
+    /// The reason why the node is kept from serving.
+    pub blocker: Option<String>,
 }
 
-impl fmt::Debug for Health {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.ready())
-    }
+/// The health of this process. By default, it is starting.
+#[derive(Default)]
+pub struct Health {
+    check: OnceLock<Box<dyn Fn() -> Condition + Send + Sync>>,
+    was_ready: AtomicBool,
+    stopping: AtomicBool,
 }
 
 /// The result of a probe: a list of checks, and whether each one passed.
@@ -38,39 +39,9 @@ pub struct Probe {
 }
 
 impl Health {
-    /// Creates the state of a process that is starting.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Marks the process as started. `check` returns whether it can serve clients. Further calls
-    /// have no effect.
-    pub fn set_ready_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
-        drop(self.ready_check.set(Box::new(check)));
-    }
-
-    /// Sets the function for the overload level: 0 is normal, and from 2 on new connections are
-    /// refused. Further calls have no effect.
-    pub fn set_overload_check(&self, level: impl Fn() -> u8 + Send + Sync + 'static) {
-        drop(self.overload_check.set(Box::new(level)));
-    }
-
-    /// Sets the function that returns whether the node is being drained or is out of service.
-    /// Further calls have no effect.
-    pub fn set_drain_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
-        drop(self.drain_check.set(Box::new(check)));
-    }
-
-    /// Sets the function that returns whether the cluster waits for a restore. Further calls have no
-    /// effect.
-    pub fn set_closed_check(&self, check: impl Fn() -> bool + Send + Sync + 'static) {
-        drop(self.closed_check.set(Box::new(check)));
-    }
-
-    /// Sets the function that explains why the node is kept from serving. Further calls have no
-    /// effect.
-    pub fn set_blocker_check(&self, reason: impl Fn() -> Option<String> + Send + Sync + 'static) {
-        drop(self.blocker_check.set(Box::new(reason)));
+    /// Marks the process as started. Probes call `check` from now on. Further calls have no effect.
+    pub fn set_check(&self, check: impl Fn() -> Condition + Send + Sync + 'static) {
+        drop(self.check.set(Box::new(check)));
     }
 
     /// Marks the process as stopping. It is not ready from now on, so that load balancers choose
@@ -89,56 +60,42 @@ impl Health {
 
     /// Startup: whether the process has ever been ready.
     pub fn started(&self) -> Probe {
-        self.is_ready();
+        self.condition();
         Probe {
             checks: vec![("started", self.was_ready.load(Ordering::Acquire))],
             note: None,
         }
     }
 
-    /// Readiness: whether clients should be sent to this node.
-    pub fn ready(&self) -> Probe {
-        let mut probe = self.ready_for_operators();
-        if self.closed_check.get().is_some_and(|check| check()) {
-            probe.checks.push(("open", false));
-            probe.note.get_or_insert(api::AWAITS_RESTORE.to_owned());
+    /// Readiness: whether clients should be sent to this node. Without `must_be_open`, it also passes
+    /// while the cluster waits for a restore.
+    pub fn ready(&self, must_be_open: bool) -> Probe {
+        let condition = self.condition();
+        let mut checks = vec![
+            ("started", self.check.get().is_some()),
+            ("broker", condition.is_ready),
+            ("not-draining", !condition.is_draining),
+            ("not-stopping", !self.stopping.load(Ordering::Acquire)),
+        ];
+        let mut note = condition.blocker;
+        // The node stays ready while it refuses new connections: otherwise, load balancers would move
+        // its existing clients to other nodes, which may be short of memory, too.
+        let level = condition.overload_level;
+        if level >= REFUSING_LEVEL {
+            note.get_or_insert(format!("overload level {level}: new connections are refused"));
         }
-        probe
-    }
-
-    /// Like `ready`, but also passes while the cluster waits for a restore.
-    pub fn ready_for_operators(&self) -> Probe {
-        let stopping = self.stopping.load(Ordering::Acquire);
-        let draining = self.drain_check.get().is_some_and(|check| check());
-        Probe {
-            checks: vec![
-                ("started", self.ready_check.get().is_some()),
-                ("broker", self.is_ready()),
-                ("not-draining", !draining),
-                ("not-stopping", !stopping),
-            ],
-            note: self.blocker().or_else(|| self.overload()),
+        if must_be_open && condition.awaits_restore {
+            checks.push(("open", false));
+            note.get_or_insert(api::AWAITS_RESTORE.to_owned());
         }
+        Probe { checks, note }
     }
 
-    fn blocker(&self) -> Option<String> {
-        self.blocker_check.get()?()
-    }
-
-    /// A note about overload. The node stays ready while it refuses new connections: otherwise,
-    /// load balancers would move its existing clients to other nodes, which may be short of memory,
-    /// too.
-    fn overload(&self) -> Option<String> {
-        let level = self.overload_check.get()?();
-        (level >= REFUSING_LEVEL).then(|| format!("overload level {level}: new connections are refused"))
-    }
-
-    fn is_ready(&self) -> bool {
-        let ready = self.ready_check.get().is_some_and(|check| check());
-        if ready {
-            self.was_ready.store(true, Ordering::Release);
-        }
-        ready
+    /// Asks the broker, and notes whether it is ready.
+    fn condition(&self) -> Condition {
+        let condition = self.check.get().map(|check| check()).unwrap_or_default();
+        self.was_ready.fetch_or(condition.is_ready, Ordering::AcqRel);
+        condition
     }
 }
 

@@ -45,7 +45,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 pub use access::{Access, TOKEN_BYTES_MIN};
-pub use health::{Health, Probe};
+pub use health::{Condition, Health, Probe};
 pub use local_token::LocalToken;
 use node::NodeCell;
 pub use node::{Node, Process, SharedBroker};
@@ -260,10 +260,8 @@ async fn livez(State(shared): State<Shared>, parameters: Parameters) -> impl Int
 
 async fn readyz(State(shared): State<Shared>, parameters: Parameters) -> impl IntoResponse {
     let mut pairs = parameters.iter();
-    if pairs.any(|(name, value)| name == "exclude" && value == "open") {
-        return answer(shared.health.ready_for_operators(), &parameters);
-    }
-    answer(shared.health.ready(), &parameters)
+    let excludes_open = pairs.any(|(name, value)| name == "exclude" && value == "open");
+    answer(shared.health.ready(!excludes_open), &parameters)
 }
 
 async fn startupz(State(shared): State<Shared>, parameters: Parameters) -> impl IntoResponse {

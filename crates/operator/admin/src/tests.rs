@@ -1,7 +1,6 @@
 //! The endpoints, asked over a socket.
 
 use std::net::Ipv4Addr;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,7 +11,7 @@ use super::*;
 struct Node {
     admin: Admin,
     health: Arc<Health>,
-    ready: Arc<AtomicBool>,
+    condition: Arc<parking_lot::Mutex<Condition>>,
 }
 
 impl Node {
@@ -21,7 +20,7 @@ impl Node {
     }
 
     async fn with_access(access: Access) -> Self {
-        let health = Arc::new(Health::new());
+        let health = Arc::new(Health::default());
         let recorder = PrometheusBuilder::new().build_recorder();
         metrics::with_local_recorder(&recorder, || {
             metrics::counter!("flotilla_tests_total").increment(2)
@@ -39,20 +38,16 @@ impl Node {
         Self {
             admin,
             health,
-            ready: Arc::default(),
+            condition: Arc::default(),
         }
     }
 
     async fn running() -> Self {
         let node = Self::starting().await;
-        node.ready.store(true, Ordering::Release);
-        node.set_ready_check();
+        node.condition.lock().is_ready = true;
+        let condition = Arc::clone(&node.condition);
+        node.health.set_check(move || condition.lock().clone());
         node
-    }
-
-    fn set_ready_check(&self) {
-        let ready = Arc::clone(&self.ready);
-        self.health.set_ready_check(move || ready.load(Ordering::Acquire));
     }
 
     /// Status and the rest of the answer.
@@ -110,7 +105,7 @@ async fn a_running_node_is_ready() {
 async fn a_node_that_is_no_longer_ready_has_still_started() {
     let node = Node::running().await;
     assert_eq!(node.status("/readyz").await, 200);
-    node.ready.store(false, Ordering::Release);
+    node.condition.lock().is_ready = false;
     assert_eq!(node.status("/readyz").await, 503);
     assert_eq!(node.status("/startupz").await, 200);
     assert_eq!(node.status("/livez").await, 200);
@@ -119,17 +114,14 @@ async fn a_node_that_is_no_longer_ready_has_still_started() {
 #[tokio::test]
 async fn a_node_out_of_service_is_not_ready_and_says_why() {
     let node = Node::running().await;
-    let draining = Arc::new(AtomicBool::new(true));
-    let watched = Arc::clone(&draining);
-    node.health
-        .set_drain_check(move || watched.load(Ordering::Acquire));
+    node.condition.lock().is_draining = true;
     let (status, answer) = node.get("/readyz").await;
     assert_eq!(status, 503);
     assert!(
         answer.contains("[+]broker ok\n[-]not-draining failed\n"),
         "{answer}"
     );
-    draining.store(false, Ordering::Release);
+    node.condition.lock().is_draining = false;
     assert_eq!(node.status("/readyz").await, 200);
 }
 
@@ -160,13 +152,10 @@ async fn verbose_lists_each_check() {
 #[tokio::test]
 async fn a_node_short_of_memory_stays_ready_and_says_so() {
     let node = Node::running().await;
-    let level = Arc::new(std::sync::atomic::AtomicU8::new(1));
-    let shown = Arc::clone(&level);
-    node.health
-        .set_overload_check(move || shown.load(std::sync::atomic::Ordering::Relaxed));
+    node.condition.lock().overload_level = 1;
     let (_, answer) = node.get("/readyz?verbose").await;
     assert!(!answer.contains("overload"), "{answer}");
-    level.store(2, std::sync::atomic::Ordering::Relaxed);
+    node.condition.lock().overload_level = 2;
     let (status, answer) = node.get("/readyz?verbose").await;
     assert_eq!(status, 200);
     assert!(

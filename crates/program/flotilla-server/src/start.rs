@@ -15,7 +15,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use admin::{Admin, BuildInfo, Health, LocalToken, Node, Process, SharedBroker, TlsCertificate};
+use admin::{Admin, BuildInfo, Condition, Health, LocalToken, Node, Process, SharedBroker, TlsCertificate};
 use anyhow::{Context, anyhow};
 use api::ListenerView;
 use broker::config::Config;
@@ -157,7 +157,7 @@ async fn serve(
 
     // Before the broker: its recovery may take a while, and health checks have to be answered
     // meanwhile.
-    let health = Arc::new(Health::new());
+    let health = Arc::new(Health::default());
     let certificate = TlsCertificate::open(&loaded.config.admin)?;
     let admin = start_admin(&loaded, build, &health, certificate.as_ref()).await?;
     report.admin_listens(&admin);
@@ -381,23 +381,23 @@ fn listener_views(config: &Config, broker: &Broker) -> Vec<ListenerView> {
 /// Connects the health checks to the broker. They fail as soon as the shutdown has removed it.
 fn set_health_checks(health: &Health, broker: &SharedBroker, integrations: &Arc<Integrations>) {
     let integrations = Arc::clone(integrations);
-    let watched = broker.clone();
-    health
-        .set_ready_check(move || watched.with(Broker::is_ready) == Some(true) && integrations.are_declared());
-    let watched = broker.clone();
-    health.set_overload_check(move || watched.with(Broker::overload_level).unwrap_or(0));
-    let watched = broker.clone();
-    health.set_blocker_check(move || {
-        let cluster = watched.with(Broker::cluster)?;
-        if cluster.waits_for_disk() {
-            return Some("no space is left on the disk: check its free bytes, inodes and quotas".to_owned());
+    let condition = move |broker: &Broker| {
+        let cluster = broker.cluster();
+        let blocker = if cluster.waits_for_disk() {
+            Some("no space is left on the disk: check its free bytes, inodes and quotas".to_owned())
+        } else {
+            cluster.blocker().map(|blocker| blocker.reason().to_owned())
+        };
+        Condition {
+            is_ready: broker.is_ready() && integrations.are_declared(),
+            is_draining: broker.is_draining(),
+            awaits_restore: cluster.awaits_restore(),
+            overload_level: broker.overload_level(),
+            blocker,
         }
-        Some(cluster.blocker()?.reason().to_owned())
-    });
-    let watched = broker.clone();
-    health.set_closed_check(move || watched.with(|broker| broker.cluster().awaits_restore()) == Some(true));
-    let watched = broker.clone();
-    health.set_drain_check(move || watched.with(Broker::is_draining) == Some(true));
+    };
+    let broker = broker.clone();
+    health.set_check(move || broker.with(&condition).unwrap_or_default());
 }
 
 /// Drains the clients and shuts the broker down. The API can still reach it while it drains.
