@@ -152,9 +152,9 @@ impl Granted {
     }
 }
 
-/// The current tokens, shared by all requests.
+/// The current tokens, shared by all requests. They can be replaced at run time.
 #[derive(Clone)]
-pub(crate) struct CurrentAccess(Arc<watch::Sender<Arc<Access>>>);
+pub struct Tokens(Arc<watch::Sender<Arc<Access>>>);
 
 /// Repeats the access check of a long-running request when the tokens change, or its JWT expires.
 #[derive(Clone)]
@@ -166,14 +166,15 @@ pub(crate) struct AccessWatch {
     headers: HeaderMap,
 }
 
-impl CurrentAccess {
+impl Tokens {
     pub(crate) fn new(access: Access) -> Self {
         let current = Self(Arc::default());
         current.set(access);
         current
     }
 
-    pub(crate) fn has_tokens(&self) -> bool {
+    /// Whether any token or an identity provider is configured.
+    pub fn are_required(&self) -> bool {
         self.0.borrow().has_tokens()
     }
 
@@ -183,17 +184,12 @@ impl CurrentAccess {
         operator.report_bound_tokens(move |tenant| current.0.borrow().bound_to(tenant));
     }
 
-    pub(crate) fn set(&self, access: Access) {
+    /// Replaces all tokens. Ends the event streams of callers that lose their access.
+    pub fn set(&self, access: Access) {
         if let Some(sign_in) = &access.sign_in {
             sign_in.start(self.0.borrow().sign_in.as_deref());
         }
         self.0.send_replace(Arc::new(access));
-    }
-}
-
-impl fmt::Debug for CurrentAccess {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.borrow().fmt(f)
     }
 }
 
@@ -350,7 +346,7 @@ impl Access {
 
 /// Middleware that checks the access of each request.
 pub(crate) async fn guard(
-    State((current, node)): State<(CurrentAccess, NodeCell)>,
+    State((current, node)): State<(Tokens, NodeCell)>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
@@ -421,24 +417,22 @@ async fn run_local_change(node: &Node, request: Request, next: Next) -> Response
 /// Middleware for `/metrics`, which names the streams of all tenants. Scrapers need no token. But
 /// once customers can have a role, they may reach the node through a proxy.
 pub(crate) async fn guard_metrics(
-    State(current): State<CurrentAccess>,
+    State(current): State<Tokens>,
     request: Request,
     next: Next,
-) -> Response {
+) -> Result<Response, AdminError> {
     let access = Arc::clone(&current.0.borrow());
     let headers = request.headers();
     let has_customers = access.sign_in.is_some() || !access.tenants.is_empty();
     if has_customers && has_proxy_header(headers) {
-        match access.check_token(headers).await {
-            Ok(granted) if granted.tenant.is_none() && granted.role >= Role::Read => {}
-            Ok(_) => {
-                return AdminError::forbidden("metrics are only for operators of the cluster")
-                    .into_response();
-            }
-            Err(refused) => return refused.into_response(),
+        let granted = access.check_token(headers).await?;
+        if granted.tenant.is_some() || granted.role < Role::Read {
+            return Err(AdminError::forbidden(
+                "metrics are only for operators of the cluster",
+            ));
         }
     }
-    next.run(request).await
+    Ok(next.run(request).await)
 }
 
 fn has_proxy_header(headers: &HeaderMap) -> bool {

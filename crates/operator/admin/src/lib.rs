@@ -44,7 +44,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-pub use access::{Access, TOKEN_BYTES_MIN};
+pub use access::{Access, TOKEN_BYTES_MIN, Tokens};
 pub use health::{Condition, Health, Probe};
 pub use local_token::LocalToken;
 use node::NodeCell;
@@ -79,27 +79,11 @@ pub struct BuildInfo {
 pub struct Admin {
     address: SocketAddr,
     node: NodeCell,
-    access: access::CurrentAccess,
+    access: Tokens,
     history: history::Recorder,
     stop: watch::Sender<bool>,
     server: JoinHandle<()>,
     upkeep: JoinHandle<()>,
-}
-
-/// Handle for replacing the API tokens at run time.
-#[derive(Debug, Clone)]
-pub struct Tokens(access::CurrentAccess);
-
-impl Tokens {
-    /// Whether any token or an identity provider is configured.
-    pub fn are_required(&self) -> bool {
-        self.0.has_tokens()
-    }
-
-    /// Replaces all tokens. Ends the event streams of callers that lose their access.
-    pub fn set(&self, access: Access) {
-        self.0.set(access);
-    }
 }
 
 /// State of the health and metrics routes.
@@ -140,7 +124,7 @@ impl Admin {
             build,
             started: Instant::now(),
         };
-        let access = access::CurrentAccess::new(access);
+        let access = Tokens::new(access);
         let upkeep = tokio::spawn(run_upkeep(shared.clone(), access.clone()));
         let api = routes::all()
             .route("/api/{*path}", any(routes::unknown))
@@ -205,7 +189,7 @@ impl Admin {
 
     /// Returns a handle for replacing the API tokens.
     pub fn tokens(&self) -> Tokens {
-        Tokens(self.access.clone())
+        self.access.clone()
     }
 
     /// Stops. Requests in progress get a moment to finish.
@@ -218,7 +202,7 @@ impl Admin {
     }
 }
 
-fn router(shared: Shared, access: access::CurrentAccess) -> Router {
+fn router(shared: Shared, access: Tokens) -> Router {
     let guard = middleware::from_fn_with_state(access, access::guard_metrics);
     Router::new()
         .route("/livez", get(livez))
@@ -229,7 +213,7 @@ fn router(shared: Shared, access: access::CurrentAccess) -> Router {
         .with_state(shared)
 }
 
-async fn run_upkeep(shared: Shared, access: access::CurrentAccess) {
+async fn run_upkeep(shared: Shared, access: Tokens) {
     let mut monitor = None;
     let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
