@@ -1,18 +1,16 @@
 //! Extractors and responses that the handlers share.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
+use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, NoContent, Response};
-use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
 
 use crate::access::AccessWatch;
 use crate::error::AdminError;
@@ -90,28 +88,18 @@ pub(crate) fn batch_status(has_failed: bool, is_refused: bool) -> StatusCode {
     }
 }
 
-/// Streams events until the source ends or the caller loses its access.
-pub(crate) fn stream<T: Serialize + Send + 'static>(
-    receiver: mpsc::Receiver<T>,
+/// Streams events until the source ends or the caller loses its access. Events that a slow caller
+/// has not read wait in the source, which has to bound them.
+pub(crate) fn stream<T: Serialize + 'static>(
+    events: impl Stream<Item = T> + Send + 'static,
     access: AccessWatch,
 ) -> Response {
-    let events = futures_util::stream::unfold(receiver, |mut receiver| async move {
-        Some((Ok::<_, Infallible>(event(&mut receiver).await?), receiver))
-    });
-    let events = access.guard(events);
+    let events = access.guard(events.map(|event| Event::default().json_data(event)));
+    let keep_alive = KeepAlive::new().interval(STREAM_KEEP_ALIVE).text("keep-alive");
     let head = [
-        (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
         // Otherwise nginx holds events back until its buffer is full.
         (header::HeaderName::from_static("x-accel-buffering"), "no"),
     ];
-    (head, Body::from_stream(events)).into_response()
-}
-
-async fn event<T: Serialize>(receiver: &mut mpsc::Receiver<T>) -> Option<Bytes> {
-    let Ok(watched) = tokio::time::timeout(STREAM_KEEP_ALIVE, receiver.recv()).await else {
-        return Some(Bytes::from_static(b": keep-alive\n\n"));
-    };
-    let json = serde_json::to_string(&watched?).expect("events can always be serialized");
-    Some(Bytes::from(format!("data: {json}\n\n")))
+    (head, Sse::new(events).keep_alive(keep_alive)).into_response()
 }

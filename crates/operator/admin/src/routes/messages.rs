@@ -11,9 +11,9 @@ use axum::response::{ErrorResponse, NoContent, Response};
 use broker::operator::{self, KEY_PROPERTY, NewMessage, Operator, ReceiptTally, ReplyWaiter};
 use broker::operator::{WaitingPlace, WatchError, beginning};
 use cluster::proto::Publication;
+use futures_util::stream::unfold;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -32,9 +32,6 @@ use crate::scope::Scope;
 pub(super) const SHOWN_BYTES: usize = 256;
 /// Limit for one page with complete payloads. The rest is on the next page.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Capacity of the channel to the HTTP response. Small, because further messages wait in the
-/// broker's queue, which counts their bytes.
-const WATCHED_MAX: usize = 1;
 
 pub(crate) async fn retained(
     scope: Scope,
@@ -367,27 +364,23 @@ pub(crate) async fn watch(
 ) -> Result<Response, AdminError> {
     let operator = this.ready()?;
     let watching = operator.watch(&scope.narrow(&filter)?).await;
-    let mut watching = watching.map_err(|error| match error {
+    let watching = watching.map_err(|error| match error {
         WatchError::Filter(reason) => AdminError::Invalid(reason),
         error => AdminError::Unavailable(error.to_string()),
     })?;
-    let (sender, receiver) = mpsc::channel(WATCHED_MAX);
-    tokio::spawn(async move {
+    let source = (watching, client, operator);
+    let views = unfold(source, |(mut watching, client, operator)| async move {
         loop {
-            let watched = tokio::select! {
-                watched = watching.next() => watched,
-                () = sender.closed() => return,
-            };
-            let Some(watched) = watched else { return };
-            if client.as_ref().is_some_and(|client| *client != watched.client) {
-                continue;
+            let watched = watching.next().await?;
+            if client.as_ref().is_none_or(|client| *client == watched.client) {
+                let view = watched_view(&operator, watched);
+                return Some((view, (watching, client, operator)));
             }
-            if sender.send(watched_view(&operator, watched)).await.is_err() {
-                return;
-            }
+            // A flood from other clients must not keep the connection from noticing its end.
+            tokio::task::coop::consume_budget().await;
         }
     });
-    Ok(stream(receiver, access))
+    Ok(stream(views, access))
 }
 
 fn watched_view(operator: &Operator, watched: operator::Watched) -> Watched {

@@ -12,7 +12,7 @@ use broker::operator::beginning;
 use broker::operator::{Operator, Subject, Trace, TraceError};
 use cluster::NodeId;
 use cluster::proto::TracedEvent;
-use tokio::sync::mpsc;
+use futures_util::stream::{Stream, StreamExt, unfold};
 use tracing::info;
 
 use crate::access::{AccessWatch, Granted, Peer};
@@ -20,9 +20,6 @@ use crate::error::AdminError;
 use crate::http::{Query, stream};
 use crate::node::{MemberNames, ThisNode};
 
-/// Capacity of the channel to the HTTP response. Small, because further lines wait in the trace
-/// itself, which has a bound and counts the lines it loses.
-const LINES_MAX: usize = 1;
 /// Default duration of a trace in seconds.
 const TRACE_S: u32 = 60;
 const TRACE_S_MAX: u32 = 3600;
@@ -41,10 +38,8 @@ pub(crate) async fn trace(
         .trace(subject.clone(), payloads, within)
         .await
         .map_err(failure)?;
-    let (sender, receiver) = mpsc::channel(LINES_MAX);
-    tokio::spawn(forward(trace, operator, sender));
     info!(target: "audit", event = "trace", %peer, by = granted.by, %subject, ?within, payloads);
-    Ok(stream(receiver, access))
+    Ok(stream(lines(trace, operator), access))
 }
 
 fn failure(error: TraceError) -> AdminError {
@@ -67,29 +62,27 @@ fn checked(query: TraceQuery) -> Result<(Subject, Duration), AdminError> {
     }
 }
 
-async fn forward(mut trace: Trace, operator: Operator, sender: mpsc::Sender<TraceLine>) {
+fn lines(trace: Trace, operator: Operator) -> impl Stream<Item = TraceLine> {
     let mut names = HashMap::from([(0, operator.node_name())]);
-    let mut name_of = |node: u64| {
-        let look_up = || MemberNames::of(&operator).get(NodeId(node));
-        names.entry(node).or_insert_with(look_up).clone()
-    };
-    loop {
-        let event = tokio::select! {
-            event = trace.next() => event,
-            () = sender.closed() => return,
-        };
-        let is_end = event.is_none();
-        let event = event.unwrap_or_else(|| TracedEvent {
+    let events = unfold(Some((trace, operator.clone())), |running| async move {
+        let (mut trace, operator) = running?;
+        if let Some(event) = trace.next().await {
+            return Some((event, Some((trace, operator))));
+        }
+        let end = TracedEvent {
             at_ms: operator.now_ms(),
             event: "end".to_owned(),
             lost: trace.dropped_since_last(),
             ..TracedEvent::default()
-        });
-        let line = trace_line(&operator, event, &mut name_of);
-        if sender.send(line).await.is_err() || is_end {
-            return;
-        }
-    }
+        };
+        Some((end, None))
+    });
+    events.map(move |event| {
+        trace_line(&operator, event, |node| {
+            let look_up = || MemberNames::of(&operator).get(NodeId(node));
+            names.entry(node).or_insert_with(look_up).clone()
+        })
+    })
 }
 
 fn trace_line(operator: &Operator, event: TracedEvent, mut name_of: impl FnMut(u64) -> String) -> TraceLine {
