@@ -368,16 +368,13 @@ pub struct BanRequest {
 /// Options of an import.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct ImportQuery {
     /// Hash plain passwords with salted SHA-256. Only for random ones of at least 20 characters.
-    #[serde(default)]
     pub fast_hash: bool,
     /// Columns to ignore, separated by commas: names, or numbers of unnamed ones.
-    #[serde(default)]
     pub skip_columns: String,
     /// Replace bans even by ones that end earlier.
-    #[serde(default)]
     pub replace: bool,
 }
 
@@ -393,10 +390,9 @@ pub struct Imported {
 /// Options of an export.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct ExportQuery {
     /// Default: json.
-    #[serde(default)]
     #[param(inline)]
     pub format: Format,
 }

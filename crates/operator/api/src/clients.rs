@@ -8,10 +8,9 @@ use crate::{Covers, SubscriptionView};
 /// Selects a page of clients.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct ClientQuery {
     /// Text that the client id contains.
-    #[serde(default)]
     pub filter: String,
     /// Exact user name.
     pub user: Option<String>,
@@ -22,7 +21,6 @@ pub struct ClientQuery {
     /// Only clients connected to this node, given by name or id.
     pub node: Option<String>,
     /// `next` of the previous page.
-    #[serde(default)]
     pub after: String,
     /// Maximum number of items.
     #[param(minimum = 1, maximum = 1000, default = 100)]
@@ -39,7 +37,6 @@ pub struct ClientView {
     pub connected: bool,
     /// Whether the state may be out of date: the client's node is down, or its shard or the
     /// answering node has no majority.
-    #[schema(required)]
     pub is_last_known: bool,
     /// Name of the node that the client is connected to.
     #[schema(required)]
@@ -54,7 +51,6 @@ pub struct ClientView {
     /// User name of the client. Empty if anonymous.
     pub user: String,
     /// Whether the session is persistent: it outlives the connection.
-    #[schema(required)]
     pub persistent: bool,
     /// Number of subscriptions, including shared and non-persistent ones.
     pub subscriptions: u64,
@@ -292,10 +288,9 @@ pub struct QueuedView {
 /// Options of a disconnect.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct DisconnectQuery {
     /// `end`: also delete the session. Default: keep.
-    #[serde(default)]
     #[param(inline)]
     pub session: SessionAction,
 }

@@ -175,13 +175,11 @@ pub struct CanStop {
 /// Risks that an operator accepts when a node leaves.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct LeaveTerms {
     /// Permits fewer remaining nodes than `cluster.replication_factor`.
-    #[serde(default)]
     pub fewer_copies: bool,
     /// Permits leaving while other members are down.
-    #[serde(default)]
     pub beside_down: bool,
 }
 

@@ -106,12 +106,11 @@ pub struct DeadLetterSelection {
 /// Divides a requeue or discard into requests of about two seconds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
+#[serde(default)]
 pub struct DeadLetterPartQuery {
     /// Allows an answer with `next`. Otherwise the request lasts until all is done.
-    #[serde(default)]
     pub in_parts: bool,
     /// `next` of the previous part.
-    #[serde(default)]
     pub after: String,
 }
 

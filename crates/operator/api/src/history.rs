@@ -10,10 +10,9 @@ use crate::{Alarm, Severity};
 /// Selects samples.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct HistoryQuery {
     /// Only samples after this time, in milliseconds since 1970. Incidents are always complete.
-    #[serde(default)]
     pub after_ms: u64,
 }
 

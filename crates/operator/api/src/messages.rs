@@ -16,19 +16,16 @@ names!(DeliveryState: ["delivered", "dropped", "waiting"]);
 /// Selects a page of retained messages.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct RetainedQuery {
     /// Topic filter. Empty for all topics, also those that begin with `$`.
-    #[serde(default)]
     pub filter: String,
     /// `next` of the previous page.
-    #[serde(default)]
     pub after: String,
     /// Maximum number of items.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     pub limit: Option<usize>,
     /// Whether to include complete payloads and properties, for a backup.
-    #[serde(default)]
     #[param(default = false)]
     pub full: bool,
 }
@@ -36,14 +33,12 @@ pub struct RetainedQuery {
 /// Selects a page of one level of the retained topics.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct TreeQuery {
     /// A branch such as `site/7/`. Without its last slash, the message of `site/7` is included.
     /// Empty for the first level.
-    #[serde(default)]
     pub branch: String,
     /// `next` of the previous page.
-    #[serde(default)]
     pub after: String,
     /// Maximum number of items.
     #[param(minimum = 1, maximum = 1000, default = 100)]
@@ -288,10 +283,8 @@ pub struct ReceiverReceipt {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Watched {
     /// Time in milliseconds since the Unix epoch.
-    #[schema(required)]
     pub at_ms: u64,
     /// Client id of the publisher. Empty for the broker and the HTTP API.
-    #[schema(required)]
     pub client_id: String,
     /// Topic.
     pub topic: String,

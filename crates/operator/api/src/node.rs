@@ -22,7 +22,6 @@ pub struct NodeView {
     /// Git commit of the build.
     pub commit: String,
     /// Process id on its machine.
-    #[schema(required)]
     pub pid: u32,
     /// Seconds since the start of the process.
     pub uptime_s: u64,
@@ -30,7 +29,6 @@ pub struct NodeView {
     #[schema(value_type = NodeState)]
     pub state: String,
     /// Whether the node is leaving the cluster, or has left it.
-    #[schema(required)]
     pub membership: LeaveState,
     /// Reaction to a lack of memory. 0: none, 1: heavy publishers are throttled, 2: new connections
     /// are refused, 3: QoS 0 messages are dropped.
@@ -52,7 +50,6 @@ pub struct DrainView {
     /// Clients still connected.
     pub remaining_connections: u64,
     /// The reason for the drain.
-    #[schema(required)]
     pub cause: DrainCause,
 }
 

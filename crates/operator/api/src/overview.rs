@@ -40,14 +40,12 @@ pub struct Totals {
     /// All subscriptions, including shared and non-persistent ones.
     pub subscriptions: u64,
     /// Subscriptions of persistent sessions.
-    #[schema(required)]
     pub persistent_subscriptions: u64,
     /// Messages queued for sessions.
     pub queued_messages: u64,
     /// Size of the queued messages.
     pub queued_bytes: u64,
     /// Unfinished messages of worker groups and integrations.
-    #[schema(required)]
     pub backlog_messages: u64,
     /// Retained messages.
     pub retained_messages: u64,

@@ -11,10 +11,9 @@ names!(RefusedAction: ["connect", "publish", "subscribe", "will", "deliver", "re
 /// Selects refusals.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct RefusalQuery {
     /// Text that the client id, the user name or the address contains.
-    #[serde(default)]
     pub filter: String,
     /// Name of a kind, such as `tls`.
     #[param(value_type = Option<RefusalKindName>, inline)]
@@ -38,10 +37,8 @@ pub struct Refusals {
     /// Refusals, newest first.
     pub items: Vec<RefusalView>,
     /// Whether more refusals match than the limit allows.
-    #[schema(required)]
     pub more: bool,
     /// All kinds, in a fixed order.
-    #[schema(required)]
     pub kinds: Vec<RefusalKindView>,
     /// Missing parts of the list, with the reason.
     pub notes: Vec<String>,

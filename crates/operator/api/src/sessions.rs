@@ -8,10 +8,9 @@ use crate::Encoding;
 /// Selects a part of a backup.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct SessionsQuery {
     /// `next` of the previous part.
-    #[serde(default)]
     pub after: String,
 }
 

@@ -46,17 +46,15 @@ pub struct SavedStream {
 /// Parameters that `ctl` sends for nodes of 0.7.0.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
+#[serde(default)]
 pub struct SavedStreamsQuery {
     /// Ignored. A node of 0.7.0 sends `raise_qos_0` only with it.
-    #[serde(default)]
     #[param(ignore)]
     pub with_raise_qos_0: bool,
     /// Ignored. A node of 0.7.0 sends `in_flight_max` only with it.
-    #[serde(default)]
     #[param(ignore)]
     pub with_in_flight_max: bool,
     /// Ignored. A node of 0.7.0 sends `is_paused` only with it.
-    #[serde(default)]
     #[param(ignore)]
     pub with_paused: bool,
 }

@@ -26,12 +26,11 @@ pub enum PartitionKey {
 /// Selects streams and groups.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct StreamsQuery {
     /// Exact name. The status is 404 if nothing has it.
     pub name: Option<String>,
     /// Text that the name contains.
-    #[serde(default)]
     pub filter: String,
     /// Only groups, or only other streams.
     #[param(inline)]

@@ -8,19 +8,15 @@ use crate::{Encoding, RestoreResult};
 /// Selects a page of timers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct TimersQuery {
     /// Topic filter. Empty for all topics, also those that begin with `$`.
-    #[serde(default)]
     pub filter: String,
     /// Only the timers that this client id has set.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub client: String,
     /// Only the timers that this user has set.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub user: String,
     /// `next` of the previous page.
-    #[serde(default)]
     pub after: String,
     /// Maximum number of items.
     #[param(minimum = 1, maximum = 1000, default = 100)]

@@ -6,13 +6,12 @@ use utoipa::{IntoParams, ToSchema};
 /// Selects the period, order and length of the rankings.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct TopQuery {
     /// Whole minutes. The present one is added.
     #[param(minimum = 1, maximum = 15, default = 5)]
     pub minutes: Option<u32>,
     /// The measure to sort by. Default: messages.
-    #[serde(default)]
     #[param(inline)]
     pub by: TopOrder,
     /// Maximum number of items in each ranking.

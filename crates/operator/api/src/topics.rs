@@ -6,16 +6,13 @@ use utoipa::{IntoParams, ToSchema};
 /// Selects a page of subscriptions or routes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct TopicQuery {
     /// Text that the topic filter contains.
-    #[serde(default)]
     pub filter: String,
     /// Text that the client id contains. Only used for subscriptions.
-    #[serde(default)]
     pub client: String,
     /// `next` of the previous page.
-    #[serde(default)]
     pub after: String,
     /// Maximum number of items.
     #[param(minimum = 1, maximum = 1000, default = 100)]
@@ -119,10 +116,8 @@ pub struct Explanation {
     /// Matching shared subscriptions.
     pub groups: Vec<ExplainedGroup>,
     /// Names of the streams that store the message.
-    #[schema(required)]
     pub streams: Vec<String>,
     /// Names of the integrations that store it. Their `when` is checked at the delivery.
-    #[schema(required)]
     pub integrations: Vec<String>,
     /// The shard that stores the retained message of the topic.
     pub retained_shard: u32,
@@ -206,7 +201,6 @@ pub struct ExplainedGroup {
     /// The first members.
     pub members: Vec<ExplainedMember>,
     /// Whether the message waits in the group's backlog until a member has it.
-    #[schema(required)]
     pub is_stored: bool,
 }
 

@@ -12,7 +12,7 @@ names!(TraceEvent: ["received", "sent", "connected", "closed", "refused", "denie
 /// Subject and duration of a trace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct TraceQuery {
     /// Exact client id, to trace all its packets. Use either this or `topic`.
     pub client: Option<String>,
@@ -20,7 +20,6 @@ pub struct TraceQuery {
     /// overlapping filters, and their denials.
     pub topic: Option<String>,
     /// Whether to include the first 4 KiB of each payload.
-    #[serde(default)]
     pub payloads: bool,
     /// Duration of the trace.
     #[param(minimum = 1, maximum = 3600, default = 60)]
