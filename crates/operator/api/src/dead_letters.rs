@@ -6,28 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use crate::Encoding;
 
 /// Selects a page of dead letters.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
-pub struct DeadLettersQuery {
-    /// The group's complete `$share/NAME/FILTER`.
-    pub name: String,
-    /// Only messages whose topics match this topic filter.
-    #[serde(default)]
-    pub topic: String,
-    /// Only messages of the publisher with this client id.
-    pub publisher: Option<String>,
-    /// Only messages stored at this time or later: RFC 3339, or a duration ago such as `2h`.
-    pub since: Option<String>,
-    /// Only messages stored before this time.
-    pub until: Option<String>,
-    /// `next` of the previous page.
-    #[serde(default)]
-    pub after: String,
-    /// Maximum number of items.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
-    pub limit: Option<usize>,
-}
+pub type DeadLettersQuery = crate::StoredMessagesQuery;
 
 /// Selects one dead letter.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

@@ -208,7 +208,7 @@ pub struct Rewound {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct StoredMessagesQuery {
-    /// Name of a stream, or a group's complete `$share/NAME/FILTER`.
+    /// Name of a stream, or a group's complete `$share/NAME/FILTER`. Only groups have dead letters.
     pub name: String,
     /// Only messages whose topics match this topic filter.
     #[serde(default)]

@@ -38,9 +38,7 @@ pub(crate) async fn dead_letters(
 ) -> Reply<Page<DeadLetterView>> {
     let operator = this.ready()?;
     let group = find_group(&operator, &scope, &query.name)?;
-    let search = Search::new(&scope, query.publisher).with_topic(&query.topic)?;
-    let wall_ms = operator.date().unix_ms();
-    let search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
+    let search = Search::parse(&scope, &query, operator.date().unix_ms())?;
     let start = match query.after.as_str() {
         "" => (0, 0),
         after => parse_id(&group, after).map(|(partition, offset)| (partition, offset.saturating_add(1)))?,

@@ -38,9 +38,7 @@ pub(crate) async fn stored_messages(
     let operator = this.ready()?;
     let stream = find(&operator, &scope, &query.name)?;
     let deadline = Instant::now() + PAGE_DURATION;
-    let search = Search::new(&scope, query.publisher).with_topic(&query.topic)?;
-    let wall_ms = operator.date().unix_ms();
-    let mut search = search.with_period(query.since.as_deref(), query.until.as_deref(), wall_ms)?;
+    let mut search = Search::parse(&scope, &query, operator.date().unix_ms())?;
     if let Some(space) = scope.tenant()
         && let Some(first) = readable_from(operator.cluster(), space, &stream)
     {
@@ -76,13 +74,8 @@ pub(crate) async fn stored_messages(
     let ends: Vec<String> = readers.iter().map(|reader| reader.end().to_string()).collect();
     let next = has_more.then(|| ends.join("-"));
     let mut page = this.page(&operator, items, next);
-    search.explain(
-        &mut page,
-        query.after.is_empty(),
-        &stream,
-        &operator,
-        &this.config,
-    );
+    let is_first = query.after.is_empty();
+    search.explain(&mut page, is_first, &stream, &operator, &this.config);
     Ok(Json(page))
 }
 

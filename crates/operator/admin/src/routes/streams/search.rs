@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use api::Page;
+use api::{Page, StoredMessagesQuery};
 use broker::config::{Config, TimeSpan};
 use broker::operator::Operator;
 use cluster::proto::{Publication, Stream};
@@ -39,27 +39,27 @@ impl Search {
         }
     }
 
-    /// An empty filter selects all topics.
-    pub(super) fn with_topic(mut self, filter: &str) -> Result<Self, AdminError> {
-        if !filter.is_empty() {
-            self.topic = Some(TopicFilter::parse(filter.into()).map_err(AdminError::invalid)?);
-        }
-        Ok(self)
-    }
-
-    pub(super) fn with_period(
-        mut self,
-        since: Option<&str>,
-        until: Option<&str>,
+    /// The search that a request asks for. An empty filter selects all topics.
+    pub(super) fn parse(
+        scope: &Scope,
+        query: &StoredMessagesQuery,
         wall_ms: u64,
     ) -> Result<Self, AdminError> {
-        let parse = |text: Option<&str>, default| text.map_or(Ok(default), |text| parse_time(text, wall_ms));
-        let start = parse(since, 0).map_err(AdminError::Invalid)?;
-        self.stored_ms = start..parse(until, u64::MAX).map_err(AdminError::Invalid)?;
-        if self.stored_ms.is_empty() {
+        let mut search = Self::new(scope, query.publisher.clone());
+        if !query.topic.is_empty() {
+            let filter = TopicFilter::parse(query.topic.as_str().into());
+            search.topic = Some(filter.map_err(AdminError::invalid)?);
+        }
+        if let Some(since) = &query.since {
+            search.stored_ms.start = parse_time(since, wall_ms).map_err(AdminError::Invalid)?;
+        }
+        if let Some(until) = &query.until {
+            search.stored_ms.end = parse_time(until, wall_ms).map_err(AdminError::Invalid)?;
+        }
+        if search.stored_ms.is_empty() {
             return Err(AdminError::invalid("`since` must be earlier than `until`"));
         }
-        Ok(self)
+        Ok(search)
     }
 
     /// Whether it may pass over most messages.
