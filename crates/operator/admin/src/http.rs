@@ -78,6 +78,14 @@ pub(crate) fn check_count(count: usize, what: &str) -> Result<(), AdminError> {
     Ok(())
 }
 
+/// Cuts a list that was read with one more item than `limit`. Returns the cursor of its last item,
+/// if there is another page.
+pub(crate) fn end_page<T>(items: &mut Vec<T>, limit: usize, cursor: fn(&T) -> String) -> Option<String> {
+    let next = (items.len() > limit).then(|| cursor(&items[limit - 1]));
+    items.truncate(limit);
+    next
+}
+
 /// The status of a request with several items. If they failed for different reasons, a problem of
 /// the cluster determines it, not an invalid item.
 pub(crate) fn batch_status(has_failed: bool, is_refused: bool) -> StatusCode {

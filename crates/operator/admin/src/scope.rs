@@ -7,7 +7,6 @@
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 
-use api::Page;
 use axum::Extension;
 use axum::extract::{ConnectInfo, FromRequestParts, MatchedPath, Request, State};
 use axum::http::Method;
@@ -250,15 +249,6 @@ impl Scope {
         // `acme/#` also matches the topic `acme`, which is not the tenant's.
         let is_whole = filter.strip_suffix('#').is_some_and(|branch| branch == prefix);
         Ok(if is_whole { format!("{prefix}+/#") } else { filter })
-    }
-
-    /// Ends a list by client id where the scope ends.
-    pub(crate) fn cut<T>(&self, page: &mut Page<T>, client_of: impl Fn(&T) -> &str) {
-        let count = page.items.len();
-        page.items.retain(|item| self.has_client(client_of(item)));
-        if page.items.len() < count {
-            page.next = None;
-        }
     }
 
     fn check(&self, is_own: bool, name: &str, rule: &str) -> Result<(), AdminError> {

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tracing::info;
 
 use crate::error::AdminError;
-use crate::http::{Done, Json, Query, Reply, check_count};
+use crate::http::{Done, Json, Query, Reply, check_count, end_page};
 use crate::last_known::Blind;
 use crate::node::{MemberNames, Node, ThisNode};
 use crate::scope::Scope;
@@ -54,8 +54,8 @@ pub(crate) async fn clients(
         Some(address) => sessions_at(&this, &session_query, address, limit).await?,
         None => sessions(&this, &session_query, limit).await?,
     };
-    scope.cut(&mut found, |facts| &facts.client);
-    // A search by address may have passed clients that it does not list.
+    found.items.retain(|facts| scope.has_client(&facts.client));
+    // The list is sorted, so it ends where the scope ends.
     found.next.take_if(|client| !scope.has_client(client));
     let mut summaries = operator.cluster().ops().summaries(&found.items).await;
     let blind = Blind::of(&operator);
@@ -79,8 +79,7 @@ pub(crate) async fn clients(
 async fn sessions(this: &Node, query: &SessionQuery, limit: usize) -> Result<Page<SessionFacts>, AdminError> {
     let operator = this.operator()?;
     let mut found = operator.cluster().ops().sessions(query).await;
-    let next = (found.items.len() > limit).then(|| found.items[limit - 1].client.clone());
-    found.items.truncate(limit);
+    let next = end_page(&mut found.items, limit, |last| last.client.clone());
     Ok(Page {
         covers: this.covers(&operator, found.shards),
         items: found.items,
@@ -110,8 +109,7 @@ async fn sessions_at(
     };
     let gathered = ops.clients_at(search).await;
     let mut clients = gathered.found;
-    let next = (clients.len() > limit).then(|| clients[limit - 1].clone());
-    clients.truncate(limit);
+    let next = end_page(&mut clients, limit, String::clone);
     let mut items = Vec::new();
     for some in clients.chunks(LOOKUPS_AT_ONCE) {
         for session in join_all(some.iter().map(|client| ops.session(client, 0))).await {

@@ -12,7 +12,7 @@ use mqtt_topic::TopicSpace;
 use super::access_lists::ban_view;
 use super::warned::Warned;
 use crate::error::AdminError;
-use crate::http::{Json, Query, Reply};
+use crate::http::{Json, Query, Reply, end_page};
 use crate::last_known::stream_status;
 use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
@@ -39,8 +39,7 @@ pub(crate) async fn tenants(
     // One more than requested shows whether there is another page.
     let mut page = listed(&this, &operator, first, limit + 1).await;
     page.items.retain(|tenant| tenant.name.starts_with(&query.filter));
-    page.next = (page.items.len() > limit).then(|| page.items[limit - 1].name.clone());
-    page.items.truncate(limit);
+    page.next = end_page(&mut page.items, limit, |last| last.name.clone());
     Ok(Json(page))
 }
 

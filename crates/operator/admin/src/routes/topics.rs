@@ -12,7 +12,7 @@ use cluster::proto::{ClientSubscription, Subscription, SubscriptionQuery};
 use mqtt_topic::SubscriptionFilter;
 
 use crate::error::AdminError;
-use crate::http::{Json, Query, Reply};
+use crate::http::{Json, Query, Reply, end_page};
 use crate::node::{MemberNames, Node, ThisNode};
 use crate::scope::Scope;
 
@@ -60,12 +60,7 @@ pub(crate) async fn subscriptions(
     let mut items: Vec<SubscriptionView> = kept.chain(connected).collect();
     items.retain(|item| scope.has_client(&item.client_id));
     items.sort_by(|a, b| (&a.client_id, &a.filter).cmp(&(&b.client_id, &b.filter)));
-    let more = items.len() > limit;
-    items.truncate(limit);
-    let next = items
-        .last()
-        .filter(|_| more)
-        .map(|last| cursor(&last.client_id, &last.filter));
+    let next = end_page(&mut items, limit, |last| cursor(&last.client_id, &last.filter));
     Ok(Json(Page {
         items,
         covers,
@@ -89,8 +84,7 @@ pub(crate) async fn routes(this: ThisNode, Query(query): Query<TopicQuery>) -> R
         node_id: node.node.to_string(),
         qos_0_only: node.qos_0_only,
     };
-    let more = table.len() > limit;
-    let routes = table.into_iter().take(limit).map(|(filter, route)| RouteView {
+    let routes = table.into_iter().map(|(filter, route)| RouteView {
         pattern: patterns.of_filter(&filter).map(ToString::to_string),
         filter,
         nodes: route.nodes.iter().map(node_view).collect(),
@@ -98,16 +92,14 @@ pub(crate) async fn routes(this: ThisNode, Query(query): Query<TopicQuery>) -> R
         connections_here: route.connections_here as u64,
         members: route.members as u64,
     });
-    let items: Vec<RouteView> = routes.collect();
-    let next = items.last().filter(|_| more).map(|last| last.filter.clone());
+    let mut items: Vec<RouteView> = routes.collect();
+    let next = end_page(&mut items, limit, |last| last.filter.clone());
     let notes = silent.into_iter().map(|shard| {
         format!("The nodes of shard {shard} did not respond: some routes that fit a pattern are missing.")
     });
     Ok(Json(Page {
-        items,
-        covers: this.covers_all(&operator),
-        next,
         notes: notes.collect(),
+        ..this.page(&operator, items, next)
     }))
 }
 

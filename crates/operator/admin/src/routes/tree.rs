@@ -7,7 +7,7 @@ use cluster::proto::{LevelEntry, LevelQuery, Publication};
 
 use super::messages::retained_view;
 use crate::error::AdminError;
-use crate::http::{Json, Query, Reply};
+use crate::http::{Json, Query, Reply, end_page};
 use crate::node::ThisNode;
 use crate::scope::Scope;
 
@@ -43,8 +43,7 @@ pub(crate) async fn retained_tree(
     };
     let found = ops.retained_level(&level).await;
     entries.extend(found.items);
-    let next = (entries.len() > limit).then(|| entries[limit - 1].topic.clone());
-    entries.truncate(limit);
+    let next = end_page(&mut entries, limit, |last| last.topic.clone());
     let is_empty = entries.is_empty() && level.after.is_empty() && !branch.is_empty();
     Ok(Json(Page {
         covers: this.covers(&operator, found.shards),
