@@ -43,11 +43,7 @@ pub(crate) fn of(
         return vec![left_alarm(node)];
     }
     let mut alarms = found;
-    alarms.extend(
-        node_alarms(node)
-            .into_iter()
-            .map(|alarm| about_node(alarm, &node.name)),
-    );
+    alarms.extend(node_alarm(node).map(|alarm| about_node(alarm, &node.name)));
     alarms.extend(leader_alarms(cluster, shards));
     alarms.extend(member_alarms(cluster, numbers));
     alarms.sort_by_key(|alarm| alarm.severity);
@@ -214,21 +210,21 @@ fn settings_alarm(differences: &[SettingDifference]) -> Option<Alarm> {
     })
 }
 
-/// Alarms about the node that answers the request.
-fn node_alarms(node: &NodeView) -> Vec<Alarm> {
-    let mut alarms = Vec::new();
+/// The alarm about the node that answers the request.
+fn node_alarm(node: &NodeView) -> Option<Alarm> {
     if let Some(drain) = &node.drain {
-        alarms.extend(drain_alarm(node, drain));
-    } else if node.state != "ready" && node.membership == LeaveState::Staying {
-        alarms.push(alarm(
-            Severity::Critical,
-            "node_not_ready",
-            "FlotillaNotReady",
-            format!("{} does not serve clients", node.name),
-            "It is starting or stopping, or cannot reach a majority of the cluster.".to_owned(),
-        ));
+        return drain_alarm(node, drain);
     }
-    alarms
+    if node.state == "ready" || node.membership != LeaveState::Staying {
+        return None;
+    }
+    Some(alarm(
+        Severity::Critical,
+        "node_not_ready",
+        "FlotillaNotReady",
+        format!("{} does not serve clients", node.name),
+        "It is starting or stopping, or cannot reach a majority of the cluster.".to_owned(),
+    ))
 }
 
 fn left_alarm(node: &NodeView) -> Alarm {

@@ -89,6 +89,7 @@ pub struct Process {
 pub(crate) struct BeforeStart;
 
 /// Extractor for the node. Refuses the request while the node is starting.
+#[derive(Clone)]
 pub(crate) struct ThisNode(Arc<Node>);
 
 impl FromRequestParts<NodeCell> for ThisNode {

@@ -237,20 +237,16 @@ fn write_members(text: &mut String, partitions: &[Partition<'_>]) {
     }
 }
 
-/// The unfinished messages of each member, summed over these partitions.
-fn unfinished_by_member<'a>(partitions: impl Iterator<Item = &'a PartitionFacts>) -> BTreeMap<&'a str, u64> {
-    let mut sums = BTreeMap::new();
-    for member in partitions.flat_map(|facts| &facts.members) {
-        *sums.entry(member.client.as_str()).or_default() += member.unfinished;
-    }
-    sums
-}
-
-/// The members with the most unfinished messages. The sum of all others has an empty client id.
+/// The members with the most unfinished messages in these partitions. The sum of all others has an
+/// empty client id.
 fn members<'a>(group: &[Partition<'a>]) -> Vec<(&'a str, u64)> {
-    let mut members = Vec::from_iter(unfinished_by_member(
-        group.iter().map(|partition| partition.facts),
-    ));
+    let mut sums = BTreeMap::<&str, u64>::new();
+    for partition in group {
+        for member in &partition.facts.members {
+            *sums.entry(member.client.as_str()).or_default() += member.unfinished;
+        }
+    }
+    let mut members = Vec::from_iter(sums);
     members.sort_by_key(|(_, unfinished)| Reverse(*unfinished));
     if members.len() > MEMBERS_MAX {
         let others = members

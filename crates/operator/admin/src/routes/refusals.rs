@@ -15,14 +15,6 @@ pub(crate) async fn refusals(
     this: ThisNode,
     Query(query): Query<RefusalQuery>,
 ) -> Reply<Refusals> {
-    search_refusals(&scope, &this, query).await.map(Json)
-}
-
-pub(super) async fn search_refusals(
-    scope: &Scope,
-    this: &ThisNode,
-    query: RefusalQuery,
-) -> Result<Refusals, AdminError> {
     let operator = this.operator()?;
     let names = MemberNames::of(&operator);
     let limit = limit_of(query.limit);
@@ -55,7 +47,7 @@ pub(super) async fn search_refusals(
     let more = found.items.len() > limit;
     let now_ms = operator.now_ms();
     let items = found.items.into_iter().take(limit);
-    Ok(Refusals {
+    Ok(Json(Refusals {
         node: this.name(),
         items: items
             .map(|(node, refused)| view(refused, names.get(node), now_ms))
@@ -63,7 +55,7 @@ pub(super) async fn search_refusals(
         more,
         kinds: kinds.into(),
         notes: names.silence_notes(missing, "its refusals"),
-    })
+    }))
 }
 
 /// The reason of a ban or suspension is an operator's own note. It follows the first colon.

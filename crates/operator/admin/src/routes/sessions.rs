@@ -20,7 +20,7 @@ use super::saved::{Lines, decode_content, expiry_ms, lifetime_s, parse_backup_id
 use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{BatchReply, Json, Query, Reply, batch_status, check_count};
-use crate::node::{Node, ThisNode};
+use crate::node::ThisNode;
 
 pub(crate) async fn save_sessions(
     this: ThisNode,
@@ -76,18 +76,6 @@ pub(crate) async fn restore_sessions(
     Json(restore): Json<Restore>,
 ) -> BatchReply<RestoreOutcome> {
     check_count(restore.items.len(), "lines")?;
-    let items = restore_lines(&this, restore, &lines).await?;
-    // Sessions that exist already do not count as failures.
-    let any = |wanted| items.iter().any(|item| item.outcome == wanted);
-    let status = batch_status(any(RestoreResult::Failed), any(RestoreResult::Refused));
-    Ok((status, Json(Items { items })))
-}
-
-async fn restore_lines(
-    this: &Node,
-    restore: Restore,
-    lines: &[SavedLine],
-) -> Result<Vec<RestoreOutcome>, AdminError> {
     let operator = this.ready()?;
     let backup = parse_backup_id(&restore.backup)?;
     let now_ms = operator.now_ms();
@@ -119,7 +107,11 @@ async fn restore_lines(
                 reason,
             }
         });
-    Ok(views.collect())
+    let items: Vec<_> = views.collect();
+    // Sessions that exist already do not count as failures.
+    let any = |wanted| items.iter().any(|item| item.outcome == wanted);
+    let status = batch_status(any(RestoreResult::Failed), any(RestoreResult::Refused));
+    Ok((status, Json(Items { items })))
 }
 
 /// Formats a position within a backup for the parameter `after`. The client id comes last, since it

@@ -9,11 +9,11 @@ use cluster::RefusalKind;
 use cluster::{NodeId, proto};
 
 use super::clients::disconnect_view;
-use super::refusals::search_refusals;
+use super::refusals::refusals;
 use super::streams::dead_letters_of;
 use super::tree::tenant_advice;
 use crate::error::AdminError;
-use crate::http::{Json, Reply};
+use crate::http::{Json, Query, Reply};
 use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
 
@@ -31,9 +31,9 @@ pub(crate) async fn client_story(scope: Scope, this: ThisNode, Path(client): Pat
     let (stories, (dead_letters, is_complete), refused) = tokio::join!(
         operator.cluster().ops().stories(&client),
         dead_letters_of(&operator, &scope, &client),
-        search_refusals(&scope, &this, search)
+        refusals(scope.clone(), this.clone(), Query(search))
     );
-    let refused = refused?.items;
+    let refused = refused?.0.items;
     let throttled = refused
         .iter()
         .find(|one| one.kind == RefusalKind::Throttle.as_str());

@@ -13,7 +13,7 @@ use mqtt_topic::SubscriptionFilter;
 
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, end_page};
-use crate::node::{MemberNames, Node, ThisNode};
+use crate::node::{MemberNames, ThisNode};
 use crate::scope::Scope;
 
 pub(crate) async fn subscriptions(
@@ -110,32 +110,24 @@ pub(crate) async fn explain(this: ThisNode, Query(query): Query<ExplainQuery>) -
     if query.client.is_some() && query.user.is_some() {
         return Err(AdminError::invalid("specify either `client` or `user`, not both"));
     }
-    explanation(&this, query).await.map(Json)
-}
-
-async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, AdminError> {
     let operator = this.operator()?;
-    let ExplainQuery {
-        topic,
-        qos,
-        client,
-        user,
-    } = query;
+    let (topic, qos) = (query.topic, query.qos);
     let node = this.name();
     let explained = match operator.explain(&topic, qos).await {
         Ok(explained) => explained,
         Err(problem) => {
-            return Ok(Explanation {
+            return Ok(Json(Explanation {
                 topic,
                 qos,
                 node,
                 problem: Some(problem),
                 ..Explanation::default()
-            });
+            }));
         }
     };
-    let client = client.as_deref().map(PublisherIdentity::Client);
-    let access = match client.or_else(|| user.as_deref().map(PublisherIdentity::User)) {
+    let client = query.client.as_deref().map(PublisherIdentity::Client);
+    let user = query.user.as_deref().map(PublisherIdentity::User);
+    let access = match client.or(user) {
         Some(who) => Some(access_view(&operator, &topic, who).await?),
         None => None,
     };
@@ -153,7 +145,7 @@ async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, Ad
     });
     let streams = explained.streams.iter().filter(|stream| !stream.is_group());
     let integrations = explained.streams.iter().filter_map(|stream| stream.integration());
-    Ok(Explanation {
+    Ok(Json(Explanation {
         topic,
         qos,
         problem: None,
@@ -170,7 +162,7 @@ async fn explanation(this: &Node, query: ExplainQuery) -> Result<Explanation, Ad
         groups: group_views(explained.groups, &names, explained.strategy.as_str()),
         retained_shard: u32::from(explained.retained_shard),
         access,
-    })
+    }))
 }
 
 /// Whether the access rules permit the client or user to publish to a topic.
