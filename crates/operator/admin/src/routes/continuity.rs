@@ -12,7 +12,7 @@ use cluster::proto::{
 use tracing::info;
 
 use super::saved::{Lines, parse_backup_id};
-use super::streams::failure;
+use super::streams::change_integration;
 use crate::error::AdminError;
 use crate::http::{Done, Json, Reply};
 use crate::node::ThisNode;
@@ -136,9 +136,7 @@ async fn change_offsets(
     }
     for (integration, offsets) in integrations {
         let name = format!("{}{integration}", Stream::INTEGRATION_PREFIX);
-        let streams = operator.cluster().streams();
-        let changed = streams.change_integration(&name, field(offsets)).await;
-        changed.map_err(|error| failure(&name, &error))?;
+        change_integration(&operator, &name, field(offsets)).await?;
         info!(target: "audit", event, name = ?integration);
     }
     Ok(NoContent)

@@ -14,6 +14,7 @@ use api::{ConfigDifference, GroupMemberView, OneStream, PartitionKey, StreamDecl
 use api::{StreamKind, StreamList, StreamView, StreamsQuery};
 use axum::response::NoContent;
 use broker::operator::Operator;
+use cluster::proto::change_integration::Field;
 use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, SessionQuery, Stream};
 use cluster::{StreamError, StreamStatus};
 use mqtt_topic::expand_queue;
@@ -339,8 +340,18 @@ fn not_found(name: &str) -> AdminError {
     })
 }
 
+/// Changes the integration whose group has this name.
+pub(super) async fn change_integration(
+    operator: &Operator,
+    name: &str,
+    field: Field,
+) -> Result<(), AdminError> {
+    let changed = operator.cluster().streams().change_integration(name, field).await;
+    changed.map_err(|error| failure(name, &error))
+}
+
 /// The response for an operation on the stream with this name that has failed.
-pub(super) fn failure(name: &str, error: &StreamError) -> AdminError {
+fn failure(name: &str, error: &StreamError) -> AdminError {
     let reason = error.to_string();
     match error {
         StreamError::NotFound => not_found(name),

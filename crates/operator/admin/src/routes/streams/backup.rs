@@ -13,7 +13,7 @@ use cluster::proto::{
 };
 use cluster::proto::{DeadLetter, DeclareStream, OffsetRecord, OpenGroup, Publication, StreamRecord};
 
-use super::{failure, find, key_of, message_of, not_found, settings_of_kind};
+use super::{change_integration, failure, find, key_of, message_of, not_found, settings_of_kind};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::node::ThisNode;
@@ -126,11 +126,7 @@ pub(crate) async fn restore_stream(
     let records = records.collect::<Result<Vec<_>, _>>()?;
     let stream = target_of(&operator, saved, present).await?;
     if saved.is_paused && !stream.is_paused && operator.cluster().awaits_restore() {
-        let pausing = operator
-            .cluster()
-            .streams()
-            .change_integration(&saved.name, Field::IsPaused(true));
-        pausing.await.map_err(|error| failure(&saved.name, &error))?;
+        change_integration(&operator, &saved.name, Field::IsPaused(true)).await?;
     }
     // A message goes where later ones with its key will go, whatever partitions the backup had.
     let mut partitions = vec![Vec::new(); stream.shards.len()];

@@ -11,11 +11,11 @@ use cluster::proto::{self, DeadLetter, Election, Publication, Stream, change_int
 use cluster::{NodeId, StreamStatus};
 use tracing::info;
 
-use super::{failure, not_found, stream_view};
+use super::{change_integration, failure, not_found, stream_view};
 use crate::error::AdminError;
 use crate::http::{Done, Json, Query, Reply};
 use crate::last_known::stream_status;
-use crate::node::{MemberNames, Node, ThisNode};
+use crate::node::{MemberNames, ThisNode};
 use crate::routes::comparison::sorted_names;
 use crate::stream_metrics::integration_state;
 
@@ -36,13 +36,15 @@ pub(crate) async fn integrations(
 }
 
 pub(crate) async fn pause_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
-    set_paused(&this, &request.name, true).await?;
+    let operator = this.ready()?;
+    change_integration(&operator, &stream_name(&request.name), Field::IsPaused(true)).await?;
     info!(target: "audit", event = "integration paused", name = ?request.name);
     Ok(NoContent)
 }
 
 pub(crate) async fn resume_integration(this: ThisNode, Json(request): Json<OneIntegration>) -> Done {
-    set_paused(&this, &request.name, false).await?;
+    let operator = this.ready()?;
+    change_integration(&operator, &stream_name(&request.name), Field::IsPaused(false)).await?;
     info!(target: "audit", event = "integration resumed", name = ?request.name);
     Ok(NoContent)
 }
@@ -112,16 +114,6 @@ pub(super) async fn refuse_if_configured(operator: &Operator, name: &str) -> Res
             "it is not known yet whether a node has the integration {integration:?}: try again"
         ))),
     }
-}
-
-async fn set_paused(this: &Node, name: &str, is_paused: bool) -> Result<(), AdminError> {
-    let operator = this.ready()?;
-    let name = stream_name(name);
-    let changed = operator
-        .cluster()
-        .streams()
-        .change_integration(&name, Field::IsPaused(is_paused));
-    changed.await.map_err(|error| failure(&name, &error))
 }
 
 fn stream_name(integration: &str) -> String {
