@@ -16,6 +16,9 @@ pub mod users;
 
 use anyhow::ensure;
 
+/// The users, bans, lines or columns that a message names.
+const NAMED_MAX: usize = 5;
+
 /// Checks a name or a reason. Invisible characters would give an entry that looks right and matches
 /// nothing.
 fn check_text(what: &str, text: &str, bytes_max: usize) -> anyhow::Result<()> {
@@ -34,10 +37,10 @@ fn check_text(what: &str, text: &str, bytes_max: usize) -> anyhow::Result<()> {
 }
 
 /// Joins the first items for a message, and counts the others.
-fn some_of(items: impl ExactSizeIterator<Item = String>) -> String {
-    const NAMED_MAX: usize = 5;
-    let more = items.len().saturating_sub(NAMED_MAX);
-    let named = items.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+pub fn some_of(items: impl ExactSizeIterator<Item = impl ToString>, named_max: usize) -> String {
+    let more = items.len().saturating_sub(named_max);
+    let named: Vec<String> = items.take(named_max).map(|item| item.to_string()).collect();
+    let named = named.join(", ");
     match more {
         0 => named,
         more => format!("{named} and {more} more"),
@@ -47,5 +50,5 @@ fn some_of(items: impl ExactSizeIterator<Item = String>) -> String {
 /// Formats `line 1` or `lines 1, 2`.
 fn line_numbers(lines: &[u32]) -> String {
     let noun = if lines.len() == 1 { "line" } else { "lines" };
-    format!("{noun} {}", some_of(lines.iter().map(u32::to_string)))
+    format!("{noun} {}", some_of(lines.iter(), NAMED_MAX))
 }

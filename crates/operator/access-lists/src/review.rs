@@ -10,7 +10,7 @@ use cluster_proto::{Ban, ChangeAccess};
 use cluster_state::access::{AccessState, outlasts};
 use config::{AuthMethod, ClientIds, Config};
 
-use crate::{bans, line_numbers, rule_warnings, some_of};
+use crate::{NAMED_MAX, bans, line_numbers, rule_warnings, some_of};
 
 /// The parts of a node's configuration and files that decide beside the stored lists.
 #[derive(Clone, Default)]
@@ -224,7 +224,7 @@ impl RemovedUser {
 }
 
 fn freed(users: &[String], group: &str, denial: &str) -> String {
-    let users = some_of(users.iter().map(|user| format!("{user:?}")));
+    let users = some_of(users.iter().map(|user| format!("{user:?}")), NAMED_MAX);
     format!("{users} may do more outside the group {group:?}: {denial} no longer applies")
 }
 
@@ -269,7 +269,7 @@ fn review_bans(in_force: Vec<Ban>, change: &mut ChangeAccess) -> Option<String> 
     if shorter.is_empty() {
         return None;
     }
-    let targets = some_of(shorter.into_iter());
+    let targets = some_of(shorter.iter(), NAMED_MAX);
     Some(if keeps_longer {
         format!(
             "the longer ban of {targets} stays in force: to shorten it, edit it in the dashboard, or use `bans add --replace`"

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::{some_of, spreadsheet};
+use crate::{NAMED_MAX, some_of, spreadsheet};
 
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Number of lines in which the column names are searched. Titles may stand above them.
@@ -112,7 +112,7 @@ impl Row {
         let unknown: Vec<&String> = self.values.keys().filter(is_unknown).collect();
         bail!(
             "unknown column {}: name it one of {names}, or skip it with --skip-columns",
-            some_of(unknown.iter().map(|column| format!("{column:?}")))
+            some_of(unknown.iter().map(|column| format!("{column:?}")), NAMED_MAX)
         )
     }
 }

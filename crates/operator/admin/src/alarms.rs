@@ -11,6 +11,7 @@ mod series;
 
 use std::time::Duration;
 
+use access_lists::some_of;
 use api::{Alarm, DrainCause, DrainView, NodeNumbers, NodeView, Severity, ShardView};
 use api::{ClusterStatus, LeaveState, MemberState, MemberStatus};
 use cluster::proto::CertificateNotice;
@@ -27,8 +28,8 @@ pub(crate) use rules::{clients_of, of_conditions};
 
 /// A difference between nodes raises an alarm when its rollout has stood still for this time.
 const DIFFERENCE_PATIENCE: Duration = Duration::from_secs(10);
-/// The keys that an alarm names.
-const KEYS_SHOWN: usize = 3;
+/// The keys that an alarm or a suggestion names.
+pub(crate) const KEYS_SHOWN: usize = 3;
 
 /// Returns the current alarms, the most severe first. They include those in `found`.
 pub(crate) fn of(
@@ -74,15 +75,6 @@ fn about_node(alarm: Alarm, node: &str) -> Alarm {
     linked(alarm, "node?name={subject}", node)
 }
 
-/// The first few keys, and the number of the others.
-pub(crate) fn first_of(keys: &[String]) -> String {
-    let first = keys[..keys.len().min(KEYS_SHOWN)].join(", ");
-    match keys.len().saturating_sub(KEYS_SHOWN) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
-}
-
 /// The alarm about settings and files that differ between nodes. Keys that must agree have their
 /// own.
 pub(crate) fn of_comparison(
@@ -98,8 +90,8 @@ pub(crate) fn of_comparison(
     let lasting: Vec<_> = lasting.collect();
     let first = difference_view(names, lasting.first()?);
     let groups: Vec<String> = first.values.iter().map(|value| value.nodes.join(", ")).collect();
-    let keys: Vec<String> = lasting.iter().map(|one| one.key.clone()).collect();
-    let title = format!("Nodes differ in {}", first_of(&keys));
+    let keys = some_of(lasting.iter().map(|one| &one.key), KEYS_SHOWN);
+    let title = format!("Nodes differ in {keys}");
     let text = format!(
         "{} is not the same on {} as on {}. A client's node decides what applies. `flotilla ctl config \
          compare` lists all differences.",

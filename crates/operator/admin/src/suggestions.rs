@@ -8,7 +8,7 @@ use cluster::proto::Stream;
 /// One suggestion for each node whose file has changes that need a restart.
 pub(crate) fn restarts(pending: &[api::PendingKeys]) -> Vec<String> {
     let texts = pending.iter().map(|pending| {
-        let keys = crate::alarms::first_of(&pending.keys);
+        let keys = access_lists::some_of(pending.keys.iter(), crate::alarms::KEYS_SHOWN);
         format!("Restart {} to apply {keys}.", pending.node)
     });
     texts.collect()

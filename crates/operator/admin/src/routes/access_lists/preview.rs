@@ -261,16 +261,11 @@ fn rights_change(
 }
 
 fn describe(Topics { filter, except }: &Topics) -> String {
-    let named: Vec<&str> = except
-        .iter()
-        .take(EXCEPTIONS_MAX)
-        .map(TopicFilter::as_str)
-        .collect();
-    match except.len() - named.len() {
-        _ if except.is_empty() => filter.to_string(),
-        0 => format!("{filter} except {}", named.join(", ")),
-        more => format!("{filter} except {} and {more} more", named.join(", ")),
+    if except.is_empty() {
+        return filter.to_string();
     }
+    let named = access_lists::some_of(except.iter().map(TopicFilter::as_str), EXCEPTIONS_MAX);
+    format!("{filter} except {named}")
 }
 
 fn loses(change: &RightsChange) -> bool {
