@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use access::Principal;
 use access::rules::{Coverage, Permissions, Rules, Topics, lost_topics};
-use api::{PreviewCounts, RightsChange, RulesPreview};
+use api::{RightsChange, RulesPreview};
 use broker::operator::Operator;
 use cluster::proto::{Author, ClientSubscription, SessionFacts, SessionQuery, SubscriptionQuery};
 use mqtt_topic::TopicFilter;
@@ -274,16 +274,9 @@ fn loses(change: &RightsChange) -> bool {
 
 impl Findings {
     fn add(&mut self, change: RightsChange) {
-        let RulesPreview {
-            sessions,
-            users,
-            items,
-            ..
-        } = &mut self.preview;
-        let counts: &mut PreviewCounts = if change.client_id.is_some() {
-            sessions
-        } else {
-            users
+        let counts = match change.client_id {
+            Some(_) => &mut self.preview.sessions,
+            None => &mut self.preview.users,
         };
         let gains = change.gains_publish.len() + change.gains_subscribe.len() > 0;
         counts.checked += 1;
@@ -292,6 +285,7 @@ impl Findings {
         if gains || loses(&change) {
             self.affected += 1;
             let rank = |change: &RightsChange| (change.subscriptions.is_empty(), !loses(change));
+            let items = &mut self.preview.items;
             let index = items.partition_point(|known| rank(known) <= rank(&change));
             items.insert(index, change);
             items.truncate(ITEMS_MAX);
@@ -299,53 +293,35 @@ impl Findings {
     }
 
     fn finish(self, have_all_answered: bool) -> RulesPreview {
-        let Self {
-            inexact,
-            undecided,
-            unlisted,
-            ..
-        } = self;
-        let notes = [
-            (
-                !have_all_answered,
-                "Incomplete: a node did not respond, so sessions or subscriptions are missing.".to_owned(),
-            ),
-            (
-                self.is_cut_short,
-                "Incomplete: the time limit was reached before all were checked.".to_owned(),
-            ),
-            (
-                unlisted > 0,
-                format!(
-                    "Incomplete: subscriptions not checked, such as to `$stream/` without a persistent session: {unlisted}."
-                ),
-            ),
-            (
-                self.affected > ITEMS_MAX,
-                format!(
-                    "Only {ITEMS_MAX} of {} affected sessions and users are listed.",
-                    self.affected
-                ),
-            ),
-            (
-                inexact > 0,
-                format!(
-                    "Sessions judged by user name and client id, without address, token or certificate: {inexact}."
-                ),
-            ),
-            (
-                undecided > 0,
-                format!(
-                    "Subscriptions of these that are forbidden already, or depend on the unknown parts: {undecided}."
-                ),
-            ),
-        ];
+        let mut notes = Vec::new();
+        if !have_all_answered {
+            let note = "Incomplete: a node did not respond, so sessions or subscriptions are missing.";
+            notes.push(note.to_owned());
+        }
+        if self.is_cut_short {
+            notes.push("Incomplete: the time limit was reached before all were checked.".to_owned());
+        }
+        if self.unlisted > 0 {
+            let what = "subscriptions not checked, such as to `$stream/` without a persistent session";
+            notes.push(format!("Incomplete: {what}: {}.", self.unlisted));
+        }
+        if self.affected > ITEMS_MAX {
+            notes.push(format!(
+                "Only {ITEMS_MAX} of {} affected sessions and users are listed.",
+                self.affected
+            ));
+        }
+        if self.inexact > 0 {
+            let what = "Sessions judged by user name and client id, without address, token or certificate";
+            notes.push(format!("{what}: {}.", self.inexact));
+        }
+        if self.undecided > 0 {
+            let what = "Subscriptions of these that are forbidden already, or depend on the unknown parts";
+            notes.push(format!("{what}: {}.", self.undecided));
+        }
         RulesPreview {
-            complete: have_all_answered && !self.is_cut_short && unlisted == 0,
-            notes: notes
-                .into_iter()
-                .filter_map(|(applies, note)| applies.then_some(note))
-                .collect(),
+            complete: have_all_answered && !self.is_cut_short && self.unlisted == 0,
+            notes,
             ..self.preview
         }
     }
