@@ -14,6 +14,7 @@ const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 const HEAD_LINES_MAX: usize = 20;
 
 /// One row of a table.
+#[derive(Default)]
 pub struct Row {
     /// The line on which the row begins, counted from 1.
     pub line: usize,
@@ -207,10 +208,7 @@ fn from_json(text: &str, visit: Visit<'_>) -> anyhow::Result<()> {
         visit(Row {
             line,
             values,
-            is_csv: false,
-            is_short: false,
-            unnamed_columns: Vec::new(),
-            unmarked: BTreeMap::new(),
+            ..Row::default()
         })?;
     }
     Ok(())

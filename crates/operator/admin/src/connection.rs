@@ -69,6 +69,8 @@ pub(crate) struct Opening {
     pub(crate) is_proxied: AtomicBool,
     /// The `TenantKey` of its last request. 0: not known yet, or the cluster has no tenants.
     pub(crate) tenant: AtomicU32,
+    /// Time of the last transfer, in milliseconds since the start of the listener.
+    active_ms: AtomicU64,
 }
 
 /// Reads the bytes before the first request. Load balancers that send a PROXY protocol header to
@@ -97,8 +99,6 @@ pub(crate) struct LimitedListener {
 
 /// The slot of an accepted connection.
 struct Slot {
-    /// Time of the last transfer, in milliseconds since the start of the listener.
-    active_ms: Arc<AtomicU64>,
     opening: Arc<Opening>,
     /// Dropping it closes the connection.
     keep_open: oneshot::Sender<()>,
@@ -125,7 +125,7 @@ impl LimitedListener {
         }
         let mut lines = FairQueue::default();
         for (index, slot) in self.slots.iter().enumerate() {
-            let idleness = Reverse((slot.active_ms.load(Ordering::Relaxed), index));
+            let idleness = Reverse((slot.opening.active_ms.load(Ordering::Relaxed), index));
             lines.insert(slot.opening.tenant.load(Ordering::Relaxed), idleness, index);
         }
         if let Some(index) = lines.drop_from_longest() {
@@ -135,21 +135,21 @@ impl LimitedListener {
 
     fn track(&mut self, stream: TcpStream) -> Connection {
         self.make_room(&stream);
-        let opening = Arc::new(Opening::default());
-        let active_ms = Arc::new(AtomicU64::new(self.started.elapsed().as_millis() as u64));
+        let opening = Arc::new(Opening {
+            lacks_tls: AtomicBool::new(self.tls.is_some()),
+            active_ms: AtomicU64::new(self.started.elapsed().as_millis() as u64),
+            ..Opening::default()
+        });
         let (keep_open, replaced) = oneshot::channel();
         self.slots.push(Slot {
-            active_ms: Arc::clone(&active_ms),
             opening: Arc::clone(&opening),
             keep_open,
         });
-        opening.lacks_tls.store(self.tls.is_some(), Ordering::Relaxed);
         Connection {
             stream: maybe_done(Box::pin(open(stream, self.tls.clone(), Arc::clone(&opening)))),
             opening,
             idle: Box::pin(tokio::time::sleep(IDLE_LIMIT)),
             started: self.started,
-            active_ms,
             replaced,
             is_closed: false,
         }
@@ -188,7 +188,6 @@ pub(crate) struct Connection {
     opening: Arc<Opening>,
     idle: Pin<Box<Sleep>>,
     started: Instant,
-    active_ms: Arc<AtomicU64>,
     replaced: oneshot::Receiver<()>,
     is_closed: bool,
 }
@@ -218,7 +217,7 @@ impl Connection {
     fn mark_active(&mut self) {
         self.idle.as_mut().reset(Instant::now() + IDLE_LIMIT);
         let now_ms = self.started.elapsed().as_millis() as u64;
-        self.active_ms.store(now_ms, Ordering::Relaxed);
+        self.opening.active_ms.store(now_ms, Ordering::Relaxed);
     }
 
     /// Runs an operation on the stream, after the handshake.

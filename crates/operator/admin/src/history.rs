@@ -8,10 +8,10 @@ mod sample;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use api::{History, Overview, Sample};
-use cluster::Census;
+use cluster::{Census, Clock, SystemClock};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -117,13 +117,9 @@ fn trim(samples: &mut Samples, now_ms: u64) {
     samples.retain(|sample| hour.contains(&sample.at_ms));
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "operators compare these times with logs; `trim` handles jumps"
-)]
+/// The wall clock, because operators compare these times with logs. `trim` handles jumps.
 fn now_ms() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since_1970.unwrap_or_default().as_millis() as u64
+    SystemClock::default().wall_ms()
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use axum::extract::{ConnectInfo, Request};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
+use parking_lot::RwLock;
 use pem_file::{PemError, PemFile, certified_key};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -60,7 +61,7 @@ impl TlsCertificate {
 
     /// Uses another certificate for new connections.
     pub fn set(&self, certificate: CertifiedKey) {
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
+        *self.current.write() = Arc::new(certificate);
     }
 
     pub(crate) fn acceptor(self: Arc<Self>) -> TlsAcceptor {
@@ -76,9 +77,7 @@ impl TlsCertificate {
 
 impl ResolvesServerCert for TlsCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(
-            &self.current.read().unwrap_or_else(PoisonError::into_inner),
-        ))
+        Some(Arc::clone(&self.current.read()))
     }
 }
 
