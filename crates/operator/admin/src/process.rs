@@ -28,35 +28,22 @@ pub(crate) fn write_metrics(text: &mut String, uptime: Duration) {
     let name = "process_cpu_seconds_total";
     let help = "User and system CPU time in seconds.";
     sample(text, name, help, process.cpu_seconds_total);
-    let mut gauge = |name, help, value| sample(text, name, help, value);
-    gauge(
-        "process_resident_memory_bytes",
-        "Resident memory in bytes.",
-        process.resident_memory_bytes,
-    );
-    gauge(
-        "process_virtual_memory_bytes",
-        "Virtual memory in bytes.",
-        process.virtual_memory_bytes,
-    );
-    gauge(
-        "process_start_time_seconds",
-        "Start time of the process in seconds since 1970.",
-        process.start_time_seconds,
-    );
-    gauge("process_threads", "Number of threads.", process.threads);
-    gauge(
-        "process_open_fds",
-        "Number of open file descriptors.",
-        process.open_fds,
-    );
+    let name = "process_resident_memory_bytes";
+    let help = "Resident memory in bytes.";
+    sample(text, name, help, process.resident_memory_bytes);
+    let name = "process_virtual_memory_bytes";
+    let help = "Virtual memory in bytes.";
+    sample(text, name, help, process.virtual_memory_bytes);
+    let name = "process_start_time_seconds";
+    let help = "Start time of the process in seconds since 1970.";
+    sample(text, name, help, process.start_time_seconds);
+    sample(text, "process_threads", "Number of threads.", process.threads);
+    let help = "Number of open file descriptors.";
+    sample(text, "process_open_fds", help, process.open_fds);
     // 0 stands for no limit.
     let limit = process.max_fds.filter(|limit| *limit > 0);
-    gauge(
-        "process_max_fds",
-        "Maximum number of open file descriptors.",
-        limit,
-    );
+    let help = "Maximum number of open file descriptors.";
+    sample(text, "process_max_fds", help, limit);
 }
 
 /// Appends the load of the Tokio runtime. The busy time grows by at most one second per second and
@@ -66,29 +53,15 @@ pub(crate) fn write_runtime(text: &mut String, runtime: &RuntimeMetrics) {
     let busy: Duration = (0..workers)
         .map(|worker| runtime.worker_total_busy_duration(worker))
         .sum();
-    let samples = [
-        (
-            "flotilla_tokio_workers",
-            "Worker threads of the Tokio runtime.",
-            workers as f64,
-        ),
-        (
-            "flotilla_tokio_busy_seconds_total",
-            "Total busy time of the worker threads of the Tokio runtime.",
-            busy.as_secs_f64(),
-        ),
-        (
-            "flotilla_tokio_tasks",
-            "Running tasks of the Tokio runtime.",
-            runtime.num_alive_tasks() as f64,
-        ),
-        (
-            "flotilla_tokio_queued_tasks",
-            "Tasks waiting for a worker thread of the Tokio runtime.",
-            runtime.global_queue_depth() as f64,
-        ),
-    ];
-    for (name, help, value) in samples {
-        sample(text, name, help, Some(value));
-    }
+    let help = "Worker threads of the Tokio runtime.";
+    sample(text, "flotilla_tokio_workers", help, Some(workers));
+    let name = "flotilla_tokio_busy_seconds_total";
+    let help = "Total busy time of the worker threads of the Tokio runtime.";
+    sample(text, name, help, Some(busy.as_secs_f64()));
+    let name = "flotilla_tokio_tasks";
+    let help = "Running tasks of the Tokio runtime.";
+    sample(text, name, help, Some(runtime.num_alive_tasks()));
+    let name = "flotilla_tokio_queued_tasks";
+    let help = "Tasks waiting for a worker thread of the Tokio runtime.";
+    sample(text, name, help, Some(runtime.global_queue_depth()));
 }

@@ -160,42 +160,29 @@ fn write_integrations(text: &mut String, partitions: &[Partition<'_>], compariso
     });
     let integrations: Vec<_> = integrations.collect();
     let name = "flotilla_integration_state";
-    head(
-        text,
-        name,
-        "1 for the present state of an integration, and 0 for the others.",
-    );
+    let help = "1 for the present state of an integration, and 0 for the others.";
+    head(text, name, help);
     for (integration, stream, election) in &integrations {
         for state in api::INTEGRATION_STATES
             .into_iter()
             .filter(|state| *state != "unknown")
         {
             let value = u8::from(state == integration_state(stream, Some(election)));
-            series(
-                text,
-                name,
-                &labels(&[("integration", integration), ("state", state)]),
-                value,
-            );
+            let labels = labels(&[("integration", integration), ("state", state)]);
+            series(text, name, &labels, value);
         }
     }
     let name = "flotilla_integration_lag_records";
-    head(
-        text,
-        name,
-        "Records in Kafka that a consumer has yet to publish, by the label integration.",
-    );
+    let help = "Records in Kafka that a consumer has yet to publish, by the label integration.";
+    head(text, name, help);
     for (integration, _, election) in &integrations {
         if let Some(lag) = election.report.as_ref().and_then(|report| report.lag_records) {
             series(text, name, &labels(&[("integration", integration)]), lag);
         }
     }
     let name = "flotilla_integration_differing_nodes";
-    head(
-        text,
-        name,
-        "Nodes whose entry for an integration differs from that of the node that runs it.",
-    );
+    let help = "Nodes whose entry for an integration differs from that of the node that runs it.";
+    head(text, name, help);
     for (integration, _, election) in &integrations {
         let unlike = comparison.nodes_unlike(NodeId(election.runner), integration);
         series(text, name, &labels(&[("integration", integration)]), unlike.len());
@@ -227,12 +214,8 @@ fn write_members(text: &mut String, partitions: &[Partition<'_>]) {
     for group in partitions.chunk_by(|one, other| one.stream.id == other.stream.id) {
         let stream = &group[0].stream.name;
         for (member, unfinished) in members(group) {
-            series(
-                text,
-                name,
-                &labels(&[("stream", stream), ("member", member)]),
-                unfinished,
-            );
+            let labels = labels(&[("stream", stream), ("member", member)]);
+            series(text, name, &labels, unfinished);
         }
     }
 }
