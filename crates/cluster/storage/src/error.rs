@@ -151,6 +151,21 @@ impl StorageError {
         }
     }
 
+    /// The error for a stored record that cannot be decoded.
+    pub fn damaged(what: &'static str, detail: impl ToString) -> Self {
+        let detail = detail.to_string();
+        Self::Damaged { what, detail }
+    }
+
+    /// The error for damaged files of the Raft log.
+    pub(crate) fn damaged_log(directory: &Path, detail: String) -> Self {
+        Self::DataDamaged {
+            what: "the Raft log",
+            path: directory.to_path_buf(),
+            detail,
+        }
+    }
+
     /// Converts an operating system error about a file.
     pub fn of_file(path: &Path, source: io::Error) -> Self {
         let path = path.to_path_buf();

@@ -314,9 +314,5 @@ fn damaged_or_failed(path: &Path, error: raft_engine::Error) -> StorageError {
         raft_engine::Error::Io(error) if is_caused_by::<TruncationRefused>(&error) => error.to_string(),
         error => return StorageError::Log(error),
     };
-    StorageError::DataDamaged {
-        what: "the Raft log",
-        path: path.to_path_buf(),
-        detail,
-    }
+    StorageError::damaged_log(path, detail)
 }

@@ -344,10 +344,7 @@ fn cut(key: Vec<u8>, value: &[u8], writes: &mut Vec<(Vec<u8>, Option<Vec<u8>>)>)
 }
 
 fn join(kv: &dyn Kv, tree: u64, key: &[u8], value: &[u8]) -> Result<Vec<u8>, StorageError> {
-    let damaged = |detail: &str| StorageError::Damaged {
-        what: "a record",
-        detail: detail.to_owned(),
-    };
+    let damaged = |detail: &str| StorageError::damaged("a record", detail);
     match value.split_first() {
         Some((&WHOLE, whole)) => Ok(whole.to_vec()),
         Some((&CUT, rest)) => {

@@ -326,10 +326,7 @@ pub(crate) fn restore(store: &StateStore) -> Result<MetaState, StorageError> {
         }
         Ok(())
     })?;
-    MetaState::restore(records).map_err(|error| StorageError::Damaged {
-        what: "the meta group's checkpoint",
-        detail: error.to_string(),
-    })
+    MetaState::restore(records).map_err(|error| StorageError::damaged("the meta group's checkpoint", error))
 }
 
 pub(crate) fn index_of(applied: &proto::Applied) -> u64 {
@@ -443,10 +440,7 @@ pub(crate) fn read_applied(store: &StateStore) -> Result<Option<proto::Applied>,
     let Some(bytes) = store.get(APPLIED)? else {
         return Ok(None);
     };
-    let damaged = |error: prost::DecodeError| StorageError::Damaged {
-        what: "a checkpoint",
-        detail: error.to_string(),
-    };
+    let damaged = |error: prost::DecodeError| StorageError::damaged("a checkpoint", error);
     proto::Applied::decode(bytes.as_slice())
         .map(Some)
         .map_err(damaged)

@@ -72,10 +72,8 @@ async fn page_for(shard: &Arc<Shard>, stream: u64, read: ReadRecords) -> Result<
     let bodies = shard.read_blocks(blocks.iter().map(|block| (block.message, block.bytes)).collect());
     for (block, StreamBlock { records, .. }) in blocks.iter().zip(bodies.await?) {
         if records.len() != block.count as usize {
-            return Err(StorageError::Damaged {
-                what: "a block of a stream",
-                detail: format!("it has {} messages instead of {}", records.len(), block.count),
-            });
+            let detail = format!("it has {} messages instead of {}", records.len(), block.count);
+            return Err(StorageError::damaged("a block of a stream", detail));
         }
         page.records
             .extend((block.first..).zip(records).filter(|(offset, _)| *offset >= from));

@@ -65,11 +65,8 @@ impl FileVerification {
             Ok(has_more) => Ok(has_more.then_some(self)),
             Err(_) if !file_names(files)?.contains(&self.name) => Ok(None),
             Err(StorageError::Log(raft_engine::Error::Corruption(detail))) => {
-                Err(StorageError::DataDamaged {
-                    what: "the Raft log",
-                    path: files.directory().to_path_buf(),
-                    detail: format!("{}: {detail}", self.name),
-                })
+                let detail = format!("{}: {detail}", self.name);
+                Err(StorageError::damaged_log(files.directory(), detail))
             }
             Err(error) => Err(error),
         }

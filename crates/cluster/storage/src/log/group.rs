@@ -383,13 +383,11 @@ impl GroupLog {
             None => range.end - range.start,
         };
         if (found.len() as u64) < least {
-            return Err(StorageError::Damaged {
-                what: "the Raft log",
-                detail: format!(
-                    "group {group} lacks entries between {} and {}",
-                    range.start, range.end
-                ),
-            });
+            let detail = format!(
+                "group {group} lacks entries between {} and {}",
+                range.start, range.end
+            );
+            return Err(StorageError::damaged("the Raft log", detail));
         }
         found.into_iter().map(payload::decode).collect()
     }
@@ -553,10 +551,8 @@ fn read_end(engine: &LogEngine, id: GroupId, first: u64) -> Result<u64, StorageE
         return Ok(found.min(index(TRUNCATED).unwrap_or(u64::MAX)));
     };
     if end > found.max(first) {
-        return Err(StorageError::Damaged {
-            what: "the Raft log",
-            detail: format!("group {id} ends before index {found}, but should end before index {end}"),
-        });
+        let detail = format!("group {id} ends before index {found}, but should end before index {end}");
+        return Err(StorageError::damaged("the Raft log", detail));
     }
     Ok(end)
 }
@@ -578,17 +574,14 @@ fn read_repeatedly<T>(
 fn last_log_id(engine: &LogEngine, id: GroupId, index: u64) -> Result<LogId, StorageError> {
     let entry = engine.get_entry::<payload::Payload>(id, index)?;
     let entry = entry.map(payload::decode).transpose()?;
-    entry
-        .and_then(|entry| entry.log_id)
-        .ok_or_else(|| StorageError::Damaged {
-            what: "the last entry",
-            detail: format!("group {id} has no entry at index {index}"),
-        })
+    entry.and_then(|entry| entry.log_id).ok_or_else(|| {
+        StorageError::damaged(
+            "the last entry",
+            format!("group {id} has no entry at index {index}"),
+        )
+    })
 }
 
 fn decode<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, StorageError> {
-    M::decode(bytes).map_err(|error| StorageError::Damaged {
-        what,
-        detail: error.to_string(),
-    })
+    M::decode(bytes).map_err(|error| StorageError::damaged(what, error))
 }

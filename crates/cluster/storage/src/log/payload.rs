@@ -39,16 +39,10 @@ pub(super) fn encode(entry: &Entry) -> BytesValue {
 pub(super) fn decode(entry: BytesValue) -> Result<Entry, StorageError> {
     let mut bytes = bytes::Bytes::from(entry.value);
     if bytes.len() < 8 {
-        return Err(StorageError::Damaged {
-            what: "an entry",
-            detail: "it is too short".into(),
-        });
+        return Err(StorageError::damaged("an entry", "it is too short"));
     }
     let bytes = bytes.split_off(8);
-    Entry::decode(bytes).map_err(|error| StorageError::Damaged {
-        what: "an entry",
-        detail: error.to_string(),
-    })
+    Entry::decode(bytes).map_err(|error| StorageError::damaged("an entry", error))
 }
 
 #[cfg(test)]

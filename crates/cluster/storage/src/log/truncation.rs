@@ -115,11 +115,8 @@ impl TruncationGuard {
                 .max()
         });
         if newest[Queue::Rewrite as usize].unwrap_or(0) < recorded.number {
-            return Err(StorageError::DataDamaged {
-                what: "the Raft log",
-                path: directory.to_path_buf(),
-                detail: format!("{:016}.rewrite is missing", recorded.number),
-            });
+            let detail = format!("{:016}.rewrite is missing", recorded.number);
+            return Err(StorageError::damaged_log(directory, detail));
         }
         Ok(Self {
             mount: mount.clone(),

@@ -76,7 +76,8 @@ impl Watermark {
     /// Reads the records in the newest file. To be called before the engine opens it.
     pub(super) fn open(mount: &Mount, directory: &Path, file: &SyncedFile) -> Result<Self, StorageError> {
         if let Ok(detail) = mount.read(&directory.join(DAMAGED_FILE)) {
-            return Err(damaged(directory, String::from_utf8_lossy(&detail).into_owned()));
+            let detail = String::from_utf8_lossy(&detail).into_owned();
+            return Err(StorageError::damaged_log(directory, detail));
         }
         let nonce = open_nonce(mount, directory)?;
         let read = |path: PathBuf| {
@@ -120,7 +121,7 @@ impl Watermark {
         if let Some((path, bytes)) = newest {
             mount.replace(&path.with_extension("damaged"), &bytes)?;
         }
-        Err(damaged(directory, detail))
+        Err(StorageError::damaged_log(directory, detail))
     }
 
     /// Adds the record of the next write to its batch.
@@ -149,14 +150,6 @@ impl Watermark {
         if sync {
             self.synced = self.written;
         }
-    }
-}
-
-fn damaged(directory: &Path, detail: String) -> StorageError {
-    StorageError::DataDamaged {
-        what: "the Raft log",
-        path: directory.to_path_buf(),
-        detail,
     }
 }
 

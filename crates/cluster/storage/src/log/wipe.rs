@@ -65,10 +65,7 @@ impl RaftLog {
         // These calls report errors as panics. A node can repair damage, so that must not end the
         // log.
         copied.map_err(|panic| match panic.downcast_ref::<String>() {
-            Some(text) if text.contains("Corruption") => StorageError::Damaged {
-                what: "the Raft log",
-                detail: text.clone(),
-            },
+            Some(text) if text.contains("Corruption") => StorageError::damaged("the Raft log", text),
             _ => std::panic::resume_unwind(panic),
         })
     }

@@ -49,10 +49,8 @@ impl SegmentWriter {
             .checked_sub(1)
             .map(|position| &self.segments.list[position]);
         if previous.is_some_and(|segment| *segment.last() >= key) {
-            return Err(StorageError::Damaged {
-                what: "a set of segments",
-                detail: format!("the record {key:02x?} is out of order"),
-            });
+            let detail = format!("the record {key:02x?} is out of order");
+            return Err(StorageError::damaged("a set of segments", detail));
         }
         let file_bytes = self.segments.directory.file_bytes();
         let has_room = previous.is_some_and(|segment| {

@@ -42,10 +42,7 @@ pub(super) fn read(kv: &dyn Kv, tree: u64) -> Result<Vec<Write>, StorageError> {
         all.extend_from_slice(piece);
         ControlFlow::Continue(())
     })?;
-    decode(&all).ok_or_else(|| StorageError::Damaged {
-        what: "an unfinished checkpoint",
-        detail: "its end is missing".into(),
-    })
+    decode(&all).ok_or_else(|| StorageError::damaged("an unfinished checkpoint", "its end is missing"))
 }
 
 /// Removes the mark, and the pieces after it.

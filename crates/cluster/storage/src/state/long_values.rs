@@ -127,8 +127,5 @@ fn marked(first: u8, place: &[u8]) -> Vec<u8> {
 }
 
 fn damaged(detail: String) -> StorageError {
-    StorageError::Damaged {
-        what: "a long record",
-        detail,
-    }
+    StorageError::damaged("a long record", detail)
 }

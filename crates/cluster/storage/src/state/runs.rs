@@ -252,10 +252,7 @@ fn block_key(position: usize, block: u32) -> Vec<u8> {
 }
 
 fn damaged(detail: &str) -> StorageError {
-    StorageError::Damaged {
-        what: "a run of short records",
-        detail: detail.to_owned(),
-    }
+    StorageError::damaged("a run of short records", detail)
 }
 
 #[cfg(test)]

@@ -69,10 +69,10 @@ impl Shard {
 
 /// The error for a message whose body is nowhere on the disk.
 pub(super) fn missing(id: MessageId) -> StorageError {
-    StorageError::Damaged {
-        what: "a queued message",
-        detail: format!("the body from log entry {} is missing", id.index),
-    }
+    StorageError::damaged(
+        "a queued message",
+        format!("the body from log entry {} is missing", id.index),
+    )
 }
 
 /// Reads message bodies from disk. Blocks.
@@ -198,8 +198,5 @@ pub(super) fn message_of(key: &[u8]) -> Option<MessageId> {
 }
 
 pub(super) fn damaged(error: prost::DecodeError) -> StorageError {
-    StorageError::Damaged {
-        what: "a message",
-        detail: error.to_string(),
-    }
+    StorageError::damaged("a message", error)
 }

@@ -98,10 +98,7 @@ pub(super) fn restore_state(store: &StateStore) -> Result<ShardState, StorageErr
                 }
             })
         },
-        |error| StorageError::Damaged {
-            what: "a shard's checkpoint",
-            detail: error.to_string(),
-        },
+        |error| StorageError::damaged("a shard's checkpoint", error),
     )
 }
 

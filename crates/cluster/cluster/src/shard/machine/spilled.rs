@@ -44,10 +44,8 @@ impl Spilled {
         record: &[u8],
         state: &ShardState,
     ) -> Result<Self, StorageError> {
-        let record = proto::Spilled::decode(record).map_err(|error| StorageError::Damaged {
-            what: "the record of the message bodies",
-            detail: error.to_string(),
-        })?;
+        let record = proto::Spilled::decode(record)
+            .map_err(|error| StorageError::damaged("the record of the message bodies", error))?;
         let segments = node
             .segments
             .restore(node.kv.as_ref(), group, "bodies", &record.segments)?;
