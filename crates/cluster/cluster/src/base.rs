@@ -20,7 +20,6 @@ pub(crate) use cluster_state::protocol;
 pub(crate) use config::STATE_CACHE_BYTES;
 pub use config::{AckLevel, Config, PeerConfig};
 pub use ending::{Ended, Ending};
-pub(crate) use errors::storage_failed;
 pub use errors::{ProposeError, StartError};
 pub use fault_injection::FaultInjection;
 pub(crate) use fault_injection::fault;

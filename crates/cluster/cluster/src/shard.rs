@@ -37,7 +37,7 @@ use cluster_proto::{ShardId, StreamRecord};
 use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
 
-use crate::base::{NodeQueues, StartError, fault, simulation_env, storage_failed};
+use crate::base::{NodeQueues, StartError, fault, simulation_env};
 use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
@@ -200,7 +200,7 @@ impl Shards {
         if !log.was_removed(id) {
             return Ok(None);
         }
-        let log = log.group(id).map_err(storage_failed)?;
+        let log = log.group(id)?;
         Ok(log.state().last.is_none().then_some(log))
     }
 
@@ -209,12 +209,11 @@ impl Shards {
         let id = group_of(slot.id);
         let shard = slot.id;
         let context = self.context.clone();
-        let log = self.log.group(id).map_err(storage_failed)?;
+        let log = self.log.group(id)?;
         let bodies_log = log.clone();
         let machine = simulation_env::blocking(move || Shard::open(shard, id, context, bodies_log)).await;
         let machine = machine.map_err(|error| StartError::Storage(error.to_string()))?;
-        let machine = machine.inspect_err(|error| log.note_damage(error));
-        let machine = Arc::new(machine.map_err(storage_failed)?);
+        let machine = Arc::new(machine.inspect_err(|error| log.note_damage(error))?);
         let (peers, faults) = (self.local.links.peers.clone(), self.local.config.faults);
         let group =
             Arc::new(RaftGroup::start(id, log, machine, peers, self.local.volume.clone(), faults).await?);

@@ -76,10 +76,12 @@ pub enum StartError {
     },
 }
 
-pub(crate) fn storage_failed(error: StorageError) -> StartError {
-    if error.is_damage() {
-        StartError::Damaged(error.to_string())
-    } else {
-        StartError::Storage(error.to_string())
+impl From<StorageError> for StartError {
+    fn from(error: StorageError) -> Self {
+        if error.is_damage() {
+            Self::Damaged(error.to_string())
+        } else {
+            Self::Storage(error.to_string())
+        }
     }
 }

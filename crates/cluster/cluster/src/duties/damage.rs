@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, warn};
 use transport::Peers;
 
-use crate::base::{Config, StartError, StatusLog, fault, protocol, simulation_env, storage_failed};
+use crate::base::{Config, StartError, StatusLog, fault, protocol, simulation_env};
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
@@ -79,7 +79,7 @@ pub(crate) fn request_repair(
             )),
         })
     });
-    requested.unwrap_or_else(storage_failed)
+    requested.unwrap_or_else(StartError::from)
 }
 
 /// Sets the files aside if the last run has asked for that and a peer confirms it. Otherwise

@@ -8,7 +8,7 @@ use storage::{DataDir, Files, StorageError};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::base::{StartError, simulation_env, storage_failed};
+use crate::base::{StartError, simulation_env};
 
 /// A wait longer than this is logged.
 const WAIT_LOG_DELAY: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(crate) async fn open_data_dir(
                 if is_reported && opened.is_ok() {
                     info!(path = %path.display(), ?waited, "the data directory was released");
                 }
-                return opened.map_err(storage_failed);
+                return opened.map_err(StartError::from);
             }
         }
         if waited >= WAIT_LOG_DELAY && !std::mem::replace(&mut is_reported, true) {

@@ -7,7 +7,7 @@ use cluster_proto::Incarnation;
 use parking_lot::Mutex;
 use storage::{DataDir, Identity, StorageError};
 
-use crate::base::{StartError, storage_failed};
+use crate::base::StartError;
 
 /// The node's cluster and incarnation, and the data directory that records them.
 pub(crate) struct NodeIdentity {
@@ -49,16 +49,14 @@ impl NodeIdentity {
 
     /// Records the cluster that the node belongs to.
     pub(crate) fn adopt_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
-        let adopted = self.data_dir.adopt(cluster_id);
-        adopted.map_err(storage_failed)?;
+        self.data_dir.adopt(cluster_id)?;
         *self.cluster_id.lock() = cluster_id.to_owned();
         Ok(())
     }
 
     /// Records a cluster that the node founds alone. It replaces one that the node has no log of.
     pub(crate) fn found_cluster(&self, cluster_id: &str) -> Result<(), StartError> {
-        let changed = self.data_dir.change_cluster(cluster_id);
-        changed.map_err(storage_failed)?;
+        self.data_dir.change_cluster(cluster_id)?;
         *self.cluster_id.lock() = cluster_id.to_owned();
         Ok(())
     }

@@ -13,9 +13,7 @@ use transport::{Incoming, PeerService, Peers};
 use super::Node;
 use super::cluster::Cluster;
 use super::peer_service::Service;
-use crate::base::{
-    AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, simulation_env, storage_failed, times,
-};
+use crate::base::{AckLevel, Config, Observer, STATE_CACHE_BYTES, StartError, simulation_env, times};
 use crate::duties::damage;
 use crate::local::{
     Disk, Lease, Lifecycle, Links, LocalNode, NodeIdentity, RESERVE_BYTES, Volume, first_series, kept_free,
@@ -68,8 +66,7 @@ impl Cluster {
     ) -> Result<Cluster, StartError> {
         let data_dir = open_data_dir(&config.files, &config.data_dir, config.data_dir_wait).await?;
         let config = config.with_shards_of(&data_dir);
-        let repaired = damage::repair_if_requested(&data_dir, &config).await;
-        let refusal = repaired.map_err(storage_failed)?;
+        let refusal = damage::repair_if_requested(&data_dir, &config).await?;
         let data_dir = Arc::new(data_dir);
         let (opened, opening) = (data_dir.clone(), config.clone());
         let files = simulation_env::blocking(move || open_files(opened, &opening)).await;
@@ -116,18 +113,15 @@ impl Cluster {
 
 fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartError> {
     let reserve = DiskReserve::new(data_dir.meter().clone());
-    reserve.release().map_err(storage_failed)?;
-    let disk = data_dir.meter().measure().map_err(storage_failed)?;
+    reserve.release()?;
+    let disk = data_dir.meter().measure()?;
     if disk.free_bytes < kept_free(disk) {
-        RaftLog::remove_spare_files(&config.files, &data_dir.path().join("log")).map_err(storage_failed)?;
+        RaftLog::remove_spare_files(&config.files, &data_dir.path().join("log"))?;
     }
-    if data_dir
-        .renew_if_released(config.shards)
-        .map_err(storage_failed)?
-    {
+    if data_dir.renew_if_released(config.shards)? {
         tracing::info!("the node of this data directory has left its cluster: starting as a new node");
     }
-    let identity = data_dir.start_identity(config.shards).map_err(storage_failed)?;
+    let identity = data_dir.start_identity(config.shards)?;
     if identity.shards != config.shards {
         return Err(StartError::ShardsDiffer {
             found: identity.shards,
@@ -144,18 +138,16 @@ fn open_files(data_dir: Arc<DataDir>, config: &Config) -> Result<Files, StartErr
         on_fatal: config.on_fatal.clone(),
         ..for_disk
     };
-    let log =
-        RaftLog::open_on(&config.files, &data_dir.path().join("log"), options).map_err(storage_failed)?;
+    let log = RaftLog::open_on(&config.files, &data_dir.path().join("log"), options)?;
     let kv = config
         .files
-        .open_kv(&data_dir.path().join("state"), STATE_CACHE_BYTES);
-    let kv = kv.map_err(storage_failed)?;
-    let segments = SegmentDir::open(data_dir.clone(), config.segment_bytes).map_err(storage_failed)?;
-    storage::finish_removals(&log, kv.as_ref(), &segments).map_err(storage_failed)?;
-    let clock_record = data_dir.read_text(record::FILE).map_err(storage_failed)?;
+        .open_kv(&data_dir.path().join("state"), STATE_CACHE_BYTES)?;
+    let segments = SegmentDir::open(data_dir.clone(), config.segment_bytes)?;
+    storage::finish_removals(&log, kv.as_ref(), &segments)?;
+    let clock_record = data_dir.read_text(record::FILE)?;
     Ok(Files {
-        other_cluster: data_dir.read_text(other_cluster::FILE).map_err(storage_failed)?,
-        recorded_peers: damage::recorded_peers(&data_dir).map_err(storage_failed)?,
+        other_cluster: data_dir.read_text(other_cluster::FILE)?,
+        recorded_peers: damage::recorded_peers(&data_dir)?,
         clock_record: clock_record.as_deref().and_then(ClockRecord::parse),
         data_dir,
         identity,
@@ -238,8 +230,8 @@ async fn assemble(
         runtime: tokio::runtime::Handle::current(),
         faults: config.faults,
     };
-    let meta_log = files.log.group(META_GROUP).map_err(storage_failed)?;
-    let volume = Volume::open(node_id, meta_log.clone()).map_err(storage_failed)?;
+    let meta_log = files.log.group(META_GROUP)?;
+    let volume = Volume::open(node_id, meta_log.clone())?;
     let meta = open_meta(&shard_context, config.protocol)?;
     let meta = RaftGroup::start(
         META_GROUP,
@@ -286,8 +278,7 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
         context.node_id,
         context.observer.clone(),
         context.route_changes.clone(),
-    );
-    let machine = Arc::new(machine.map_err(storage_failed)?);
+    )?;
     let used = machine.read(MetaState::protocol);
     if used > protocol {
         return Err(StartError::TooOld {
@@ -295,7 +286,7 @@ fn open_meta(context: &ShardContext, protocol: u32) -> Result<Arc<Meta>, StartEr
             known: protocol,
         });
     }
-    Ok(machine)
+    Ok(Arc::new(machine))
 }
 
 fn make_slots(config: &Config, node_id: NodeId, series: u64) -> (Vec<Arc<Slot>>, Intakes) {

@@ -39,7 +39,7 @@ use super::network::Network;
 use super::snapshot_receiver::{Received, Receiver};
 use super::types::{Membership, Snapshot, TypeConfig};
 use super::vote_pause::{VotePause, includes_all_committed};
-use crate::base::{FaultInjection, StartError, fault, simulation_env, storage_failed, times};
+use crate::base::{FaultInjection, StartError, fault, simulation_env, times};
 use crate::local::Volume;
 use crate::raft::{convert, rpc};
 
@@ -104,8 +104,7 @@ impl<M: Machine> RaftGroup<M> {
         faults: FaultInjection,
     ) -> Result<Self, StartError> {
         let failed = |reason: String| StartError::Group { group: id, reason };
-        let refill_index = log.note(Note::RefillIndex).map_err(storage_failed)?;
-        let mut refill_index = refill_index.unwrap_or(0);
+        let mut refill_index: u64 = log.note(Note::RefillIndex)?.unwrap_or(0);
         if has_index(&log, refill_index) {
             refill_index = 0;
         }
