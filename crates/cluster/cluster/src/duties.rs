@@ -15,10 +15,24 @@ mod room_watch;
 mod shard;
 mod wiping;
 
-pub(crate) use checkpointer::Checkpointer;
-pub(crate) use damage::Repair;
+use std::sync::Arc;
+
+use crate::health::Health;
+use crate::local::LocalNode;
+use crate::membership::Membership;
+use crate::meta::MetaGroup;
+use crate::sessions::Sessions;
+use crate::shard::Shards;
+
 pub(crate) use leadership::Leadership;
-pub(crate) use meta::MetaDuties;
-pub(crate) use rejoin::Rejoin;
-pub(crate) use room_watch::RoomWatch;
-pub(crate) use shard::ShardDuties;
+
+/// The layers of the node that its background tasks work with. Each task keeps its own state.
+pub(crate) struct Duties<'a> {
+    pub(crate) local: &'a LocalNode,
+    pub(crate) meta: &'a MetaGroup,
+    pub(crate) shards: &'a Arc<Shards>,
+    pub(crate) health: &'a Health,
+    pub(crate) membership: &'a Membership,
+    pub(crate) sessions: &'a Sessions,
+    pub(crate) leadership: &'a Leadership,
+}

@@ -10,13 +10,14 @@ use std::time::Duration;
 use storage::{GroupId, RaftLog};
 use tokio::time::{Instant, sleep};
 
+use super::Duties;
 use super::damage::may_repair;
 use super::wiping::Wiping;
 use crate::base::{fault, simulation_env};
-use crate::local::{Disk, LocalNode, kept_free};
-use crate::meta::{Meta, MetaGroup};
+use crate::local::{Disk, kept_free};
+use crate::meta::Meta;
 use crate::raft::{LogStore, RaftGroup};
-use crate::shard::{Shard, Shards};
+use crate::shard::Shard;
 use crate::time::Ticks;
 
 /// All groups are checkpointed when the entries in no checkpoint yet exceed the usable disk space
@@ -37,15 +38,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// A single node syncs the entries that nobody waits for at this interval.
 const LATE_SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The task that writes checkpoints.
-pub(crate) struct Checkpointer<'a> {
-    pub(crate) local: &'a LocalNode,
-    pub(crate) meta: &'a MetaGroup,
-    pub(crate) shards: &'a Shards,
-}
-
-impl Checkpointer<'_> {
-    pub(crate) async fn run(&self) {
+impl Duties<'_> {
+    /// Writes checkpoints until the node stops.
+    pub(crate) async fn run_checkpointer(&self) {
         tokio::select! {
             biased;
             () = self.run_checkpoints() => {}

@@ -20,10 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, warn};
 use transport::Peers;
 
+use super::Duties;
 use crate::base::{Config, StartError, StatusLog, fault, protocol, simulation_env};
 use crate::local::LocalNode;
-use crate::membership::Membership;
-use crate::meta::MetaGroup;
 use crate::shard::Shards;
 use crate::time::{Ticks, next_tick};
 
@@ -164,17 +163,9 @@ async fn confirm(peers: &Peers, addresses: &BTreeSet<String>, me: &Introduction)
     }
 }
 
-/// The task that looks for damage.
-pub(crate) struct Repair<'a> {
-    pub(crate) local: &'a LocalNode,
-    pub(crate) meta: &'a MetaGroup,
-    pub(crate) shards: &'a Shards,
-    pub(crate) membership: &'a Membership,
-}
-
-impl Repair<'_> {
+impl Duties<'_> {
     /// Looks for damage, and asks for a restart when it can be repaired.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_repair(&self) {
         tokio::join!(self.keep_records(), self.verify_regularly(), self.await_repair());
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use cluster_proto::{Downtime, OutboxDone, ShardEntry, Tick, WakeDormant, shard_command::Command};
 use prost::Message;
 
-use super::shard::ShardDuties;
+use super::Duties;
 use crate::raft::RaftGroup;
 use crate::sessions::SESSIONS_PER_BATCH;
 use crate::shard::{Shard, Slot, command, propose_here};
@@ -21,7 +21,7 @@ use crate::time::Clock;
 /// work ends even if more is added all the time.
 const TICKS_PER_SIZE_STEP: usize = 20;
 
-impl ShardDuties<'_> {
+impl Duties<'_> {
     /// Proposes a tick, which advances the shard's time, if a deadline has passed. Returns true if
     /// the tick covers only a part of the deadlines, and the next one must follow soon.
     pub(super) async fn tick(&self, slot: &Slot, group: &RaftGroup<Shard>) -> bool {

@@ -14,13 +14,12 @@ use cluster_state::spread_around;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::Duties;
 use crate::base::times::BEAT;
 use crate::base::{fault, protocol};
-use crate::health::{Health, symptom_name};
-use crate::local::LocalNode;
-use crate::membership::Membership;
-use crate::meta::{META_TIMEOUT, MetaGroup};
-use crate::room::{Room, Step};
+use crate::health::symptom_name;
+use crate::meta::META_TIMEOUT;
+use crate::room::Step;
 use crate::time::Ticks;
 
 /// Number of passes to wait for all founding nodes before shards are placed. Otherwise the shards
@@ -45,17 +44,9 @@ struct Plan {
     is_lack_logged: bool,
 }
 
-pub(crate) struct MetaDuties<'a> {
-    pub(crate) local: &'a LocalNode,
-    pub(crate) meta: &'a MetaGroup,
-    pub(crate) health: &'a Health,
-    pub(crate) membership: &'a Membership,
-    pub(crate) room: &'a Room,
-}
-
-impl MetaDuties<'_> {
+impl Duties<'_> {
     /// Carries out the duties while this node leads the meta group.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_meta_duties(&self) {
         let mut passes = Ticks::new(BEAT);
         let mut waited = 0;
         let mut plan = None;
@@ -281,7 +272,7 @@ impl MetaDuties<'_> {
                 }
             }
         } else if plan.wanted == plan.input.placed {
-            self.room.set_missing(Size::default());
+            self.shards.room.set_missing(Size::default());
         } else {
             self.move_one_shard(plan).await;
         }
@@ -296,7 +287,7 @@ impl MetaDuties<'_> {
             factor,
             ..
         } = &plan.input;
-        let ledger = self.room.ledger();
+        let ledger = self.shards.room.ledger();
         // A node reports its room within a second after it has joined.
         let is_unknown = |member: &Member| !member.down && !ledger.has_report(member.node);
         if usable.iter().any(is_unknown) {
@@ -305,7 +296,7 @@ impl MetaDuties<'_> {
         match ledger.next_step(&plan.wanted, &self.silent_members(plan), usable, absent, *factor) {
             Step::Place(shard, nodes) => self.place(shard, nodes).await,
             Step::Wait { missing, planned } => {
-                self.room.set_missing(missing);
+                self.shards.room.set_missing(missing);
                 if !planned.is_zero() && !std::mem::replace(&mut plan.is_lack_logged, true) {
                     let lacking = if missing.is_zero() { planned } else { missing };
                     warn!(

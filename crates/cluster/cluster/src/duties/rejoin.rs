@@ -10,12 +10,9 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
+use super::Duties;
 use crate::base::{PeerConfig, simulation_env};
-use crate::local::LocalNode;
-use crate::membership::Membership;
-use crate::meta::MetaGroup;
 use crate::raft::group_of;
-use crate::shard::Shards;
 use crate::time::Ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,17 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// be older than that, and a retired node cannot catch up.
 const LEAVING_FILE: &str = "LEAVING";
 
-/// The task that releases the data directory of a node that has left.
-pub(crate) struct Rejoin<'a> {
-    pub(crate) local: &'a LocalNode,
-    pub(crate) meta: &'a MetaGroup,
-    pub(crate) shards: &'a Shards,
-    pub(crate) membership: &'a Membership,
-}
-
-impl Rejoin<'_> {
+impl Duties<'_> {
     /// Releases the directory when the node stops or is wanted again, and restarts it in that case.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_rejoin(&self) {
         let lifecycle = &self.local.lifecycle;
         let is_wanted = lifecycle
             .stop
@@ -71,7 +60,7 @@ impl Rejoin<'_> {
         }
     }
 
-    fn is_leaving(&self) -> bool {
+    pub(super) fn is_leaving(&self) -> bool {
         self.meta.member(self.local.id).is_some_and(|me| me.leaving)
     }
 

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-use super::shard::ShardDuties;
+use super::Duties;
 use crate::base::{StartError, fault, simulation_env};
 use crate::raft::{LogStore, Machine, RaftGroup, group_of};
 use crate::shard::{Shard, ShardContext, Slot, voters_in};
@@ -60,7 +60,7 @@ impl Removals {
     }
 }
 
-impl ShardDuties<'_> {
+impl Duties<'_> {
     /// Starts, initializes or removes this node's replica of a shard, as the placement says.
     /// Returns true if a replica remains to be removed. The caller then checks again soon: the
     /// group does not tell a replica of its removal, and until then connections here are not told

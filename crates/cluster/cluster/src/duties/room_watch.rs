@@ -8,12 +8,11 @@ use std::time::Duration;
 use storage::{DiskReserve, SharedKv, StorageError, Writing};
 use tracing::warn;
 
+use super::Duties;
 use super::room_metrics::RoomMetrics;
 use super::room_report::{MeasuredDisk, RoomReporter};
 use crate::base::simulation_env;
-use crate::local::{LocalNode, RESERVE_BYTES, kept_free};
-use crate::meta::MetaGroup;
-use crate::shard::Shards;
+use crate::local::{RESERVE_BYTES, kept_free};
 use crate::time::Ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,12 +29,6 @@ const RESERVE_PART_OF_STATE: u64 = 64;
 /// The reserve takes at most 1/`RESERVE_PART_OF_DISK` of the disk.
 const RESERVE_PART_OF_DISK: u64 = 16;
 
-pub(crate) struct RoomWatch<'a> {
-    pub(crate) local: &'a LocalNode,
-    pub(crate) meta: &'a MetaGroup,
-    pub(crate) shards: &'a Shards,
-}
-
 /// The last measurement of the node's files.
 #[derive(Clone, Copy, Default)]
 struct MeasuredFiles {
@@ -44,9 +37,9 @@ struct MeasuredFiles {
     free_bytes: u64,
 }
 
-impl RoomWatch<'_> {
+impl Duties<'_> {
     /// Measures until the node stops.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_room_watch(&self) {
         // A simulation's log has no thread that could wait.
         let has_thread = matches!(self.local.config.writing, Writing::Thread);
         self.local.disk.reserve.set_waits(has_thread);

@@ -14,18 +14,13 @@ use cluster_proto::{NodeId, RecordVoters, Retire, ShardId, ShardVoters, meta_com
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::leadership::Leadership;
+use super::Duties;
 use super::leadership::Transfers;
 use super::replicas::{Removals, Uninitialized};
 use crate::base::fault;
 use crate::base::times::BEAT;
-use crate::health::Health;
-use crate::local::LocalNode;
-use crate::membership::Membership;
-use crate::meta::MetaGroup;
 use crate::raft::RaftGroup;
-use crate::sessions::Sessions;
-use crate::shard::{Shard, Shards, Slot};
+use crate::shard::{Shard, Slot};
 use crate::time::Ticks;
 
 /// Pause between two passes while long work is done in pieces.
@@ -67,19 +62,9 @@ fn led_group(slot: &Slot, led: &mut BTreeSet<ShardId>, is_starting: bool) -> Opt
     Some(group)
 }
 
-pub(crate) struct ShardDuties<'a> {
-    pub(crate) local: &'a LocalNode,
-    pub(crate) meta: &'a MetaGroup,
-    pub(crate) shards: &'a Arc<Shards>,
-    pub(crate) health: &'a Health,
-    pub(crate) membership: &'a Membership,
-    pub(crate) sessions: &'a Sessions,
-    pub(crate) leadership: &'a Leadership,
-}
-
-impl ShardDuties<'_> {
+impl Duties<'_> {
     /// Carries out the duties for as long as the node runs.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run_shard_duties(&self) {
         let mut passes = Ticks::new(BEAT);
         let mut duty_state = DutyState::default();
         loop {
@@ -136,8 +121,7 @@ impl ShardDuties<'_> {
     /// Ends this node's membership once it is told to leave and has nothing left: no clients, no
     /// replicas, and no vote in the meta group.
     async fn retire_when_empty(&self) {
-        let is_leaving = self.meta.member(self.local.id).is_some_and(|me| me.leaving);
-        if !is_leaving {
+        if !self.is_leaving() {
             return;
         }
         let is_hosted = |slot: &Arc<Slot>| slot.replica().is_some() || self.meta.is_placed_here(slot.id);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use storage::StorageError;
 use tokio::time::Instant;
 
-use super::checkpointer::Checkpointer;
+use super::Duties;
 use crate::base::simulation_env;
 
 /// Rounds of checkpoints before the log is wiped. The first stores the state, the second moves the
@@ -47,7 +47,7 @@ impl Wiping {
     }
 }
 
-impl Checkpointer<'_> {
+impl Duties<'_> {
     /// Takes the next step after a round of checkpoints, which began at `progress`: a number that
     /// changes whenever a replica applies an entry.
     pub(super) async fn wipe(&self, wiping: &mut Wiping, progress: u64) {

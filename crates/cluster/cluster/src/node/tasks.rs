@@ -7,7 +7,7 @@ use tracing::{debug, error};
 
 use super::Node;
 use crate::base::simulation_env;
-use crate::duties::{Checkpointer, MetaDuties, Rejoin, Repair, RoomWatch, ShardDuties, clock_record, pulse};
+use crate::duties::{Duties, clock_record, pulse};
 use crate::local::LifeEvent;
 use crate::ops::ForgottenSessions;
 use crate::shard::ShardTarget;
@@ -41,7 +41,7 @@ impl Node {
             }
             self.spawn_endless(async |node| node.leadership.run_hand_over().await);
             self.spawn_endless(async |node| node.health.run_stall_watch().await);
-            self.spawn(async |node| node.rejoin().run().await);
+            self.spawn(async |node| node.duties().run_rejoin().await);
         }
         self.spawn(async |node| pulse::run(&node.meta, &node.shards, &node.local.lifecycle.stop).await);
         self.spawn(async |node| node.membership.run_lease().await);
@@ -49,8 +49,8 @@ impl Node {
         self.spawn_endless(async |node| node.health.run_watch(&node.shards).await);
         self.spawn(async |node| clock_record::run(&node.local, &node.meta).await);
         self.spawn(async |node| node.ops.run_measure().await);
-        self.spawn(async |node| node.room_watch().run().await);
-        self.spawn_endless(async |node| node.repair().run().await);
+        self.spawn(async |node| node.duties().run_room_watch().await);
+        self.spawn_endless(async |node| node.duties().run_repair().await);
         self.spawn_endless(async |node| {
             let has_grown = || _ = node.membership.handle(LifeEvent::RoutesAnnounced);
             node.routes.run_announcer(has_grown).await;
@@ -61,9 +61,9 @@ impl Node {
         self.spawn_endless(async |node| node.streams.run_growth().await);
         self.spawn_endless(async |node| node.key_sharing().run().await);
         self.spawn_endless(async |node| node.forgotten_sessions().run().await);
-        self.spawn(async |node| node.meta_duties().run().await);
-        self.spawn(async |node| node.shard_duties().run().await);
-        self.spawn(async |node| node.checkpointer().run().await);
+        self.spawn(async |node| node.duties().run_meta_duties().await);
+        self.spawn(async |node| node.duties().run_shard_duties().await);
+        self.spawn(async |node| node.duties().run_checkpointer().await);
     }
 
     /// Runs a task that is dropped when the node stops.
@@ -85,14 +85,6 @@ impl Node {
         }
     }
 
-    fn room_watch(&self) -> RoomWatch<'_> {
-        RoomWatch {
-            local: &self.local,
-            meta: &self.meta,
-            shards: &self.shards,
-        }
-    }
-
     fn forgotten_sessions(&self) -> ForgottenSessions<'_> {
         ForgottenSessions {
             local: &self.local,
@@ -103,36 +95,8 @@ impl Node {
         }
     }
 
-    fn repair(&self) -> Repair<'_> {
-        Repair {
-            local: &self.local,
-            meta: &self.meta,
-            shards: &self.shards,
-            membership: &self.membership,
-        }
-    }
-
-    fn rejoin(&self) -> Rejoin<'_> {
-        Rejoin {
-            local: &self.local,
-            meta: &self.meta,
-            shards: &self.shards,
-            membership: &self.membership,
-        }
-    }
-
-    fn meta_duties(&self) -> MetaDuties<'_> {
-        MetaDuties {
-            local: &self.local,
-            meta: &self.meta,
-            health: &self.health,
-            membership: &self.membership,
-            room: &self.shards.room,
-        }
-    }
-
-    fn shard_duties(&self) -> ShardDuties<'_> {
-        ShardDuties {
+    fn duties(&self) -> Duties<'_> {
+        Duties {
             local: &self.local,
             meta: &self.meta,
             shards: &self.shards,
@@ -140,14 +104,6 @@ impl Node {
             membership: &self.membership,
             sessions: &self.sessions,
             leadership: &self.leadership,
-        }
-    }
-
-    fn checkpointer(&self) -> Checkpointer<'_> {
-        Checkpointer {
-            local: &self.local,
-            meta: &self.meta,
-            shards: &self.shards,
         }
     }
 
@@ -166,7 +122,7 @@ impl Node {
         debug!("pending proposals finished");
         lifecycle.stop_tasks().await;
         debug!("background tasks stopped");
-        self.checkpointer().checkpoint_all().await;
+        self.duties().checkpoint_all().await;
         debug!("last checkpoint written");
         for replica in shards.replicas() {
             replica.stop().await;

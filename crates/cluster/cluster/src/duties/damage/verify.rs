@@ -8,8 +8,8 @@ use storage::{GroupLog, StorageError};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use super::super::damage::Repair;
 use crate::base::simulation_env;
+use crate::duties::Duties;
 use crate::raft::META_GROUP;
 use crate::shard::Shard;
 
@@ -17,7 +17,7 @@ use crate::shard::Shard;
 const STEP_BYTES: usize = 1 << 20;
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 
-impl Repair<'_> {
+impl Duties<'_> {
     /// Verifies the data at the configured times, until it finds damage.
     pub(super) async fn verify_regularly(&self) {
         let (first, interval) = self.local.config.verify_after;
