@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_proto::NodeId;
-use metrics::{
-    Counter, Gauge, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
-};
+use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
 use transport::{PeerStats, Peers};
 
 use super::Ops;
@@ -19,60 +17,21 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 /// The size of the state store is measured once in this many updates.
 const UPDATES_PER_STORE_SIZE: u64 = 5;
 
-struct Handles {
-    members: [(&'static str, Gauge); 3],
-    has_quorum: Gauge,
-    leads_meta: Gauge,
-    shards_led: Gauge,
-    replicas: Gauge,
-    incomplete: Gauge,
-    leaderless: Gauge,
-    without_majority: Gauge,
-    differing_settings: Gauge,
-    route_patterns: Gauge,
-    keyed_filters: Gauge,
-    plain_filters: Gauge,
-    lag: Gauge,
-    leader_changes: Counter,
-    log_bytes: Gauge,
-    state_bytes: Gauge,
-}
-
-impl Handles {
-    fn new() -> Self {
-        describe();
-        // Registers the metrics, so that they are exported from the start.
-        let _ = histogram!("flotilla_replication_commit_duration_seconds");
-        for step in ["write", "send", "install"] {
-            let _ = histogram!("flotilla_snapshot_duration_seconds", "step" => step);
-        }
-        let _ = counter!("flotilla_route_barrier_timeouts_total");
-        let _ = counter!("flotilla_route_lookups_total");
-        let _ = counter!("flotilla_route_lookups_failed_total");
-        let _ = counter!("flotilla_route_removals_dropped_total");
-        let _ = counter!("flotilla_cluster_peers_refused_total");
-        let _ = counter!("flotilla_replication_followers_given_up_total");
-        let _ = counter!("flotilla_replication_snapshot_sent_bytes_total");
-        Self {
-            members: ["up", "down", "leaving"]
-                .map(|state| (state, gauge!("flotilla_cluster_members", "state" => state))),
-            has_quorum: gauge!("flotilla_cluster_has_quorum"),
-            leads_meta: gauge!("flotilla_cluster_is_leader"),
-            shards_led: gauge!("flotilla_cluster_shards_led"),
-            replicas: gauge!("flotilla_cluster_shard_replicas"),
-            incomplete: gauge!("flotilla_cluster_shards_incomplete"),
-            leaderless: gauge!("flotilla_cluster_shards_without_leader"),
-            without_majority: gauge!("flotilla_cluster_shards_without_majority"),
-            differing_settings: gauge!("flotilla_cluster_settings_differing"),
-            route_patterns: gauge!("flotilla_route_patterns"),
-            plain_filters: gauge!("flotilla_plain_filters"),
-            keyed_filters: gauge!("flotilla_keyed_filters"),
-            lag: gauge!("flotilla_replication_lag_entries"),
-            leader_changes: counter!("flotilla_replication_leader_changes_total"),
-            log_bytes: gauge!("flotilla_storage_log_size_bytes"),
-            state_bytes: gauge!("flotilla_storage_state_size_bytes"),
-        }
+/// Registers the metrics that get their values later, so that they are exported from the start.
+fn register() {
+    let _ = histogram!("flotilla_replication_commit_duration_seconds");
+    for step in ["write", "send", "install"] {
+        let _ = histogram!("flotilla_snapshot_duration_seconds", "step" => step);
     }
+    let _ = counter!("flotilla_route_barrier_timeouts_total");
+    let _ = counter!("flotilla_route_lookups_total");
+    let _ = counter!("flotilla_route_lookups_failed_total");
+    let _ = counter!("flotilla_route_removals_dropped_total");
+    let _ = counter!("flotilla_cluster_peers_refused_total");
+    let _ = counter!("flotilla_replication_followers_given_up_total");
+    let _ = counter!("flotilla_replication_snapshot_sent_bytes_total");
+    let _ = counter!("flotilla_replication_leader_changes_total");
+    let _ = gauge!("flotilla_storage_state_size_bytes");
 }
 
 impl Ops {
@@ -88,20 +47,19 @@ impl Ops {
 
     /// Updates the gauges until the node stops.
     pub(crate) async fn run_measure(&self) {
-        let handles = Handles::new();
+        describe();
+        register();
         let mut leaders = BTreeMap::new();
         for look in 0_u64.. {
             let status = self.status();
-            self.measure(&status, &handles, &mut leaders);
-            self.measure_agreement(&status, &handles);
+            self.measure(&status, &mut leaders);
+            self.measure_agreement(&status);
             self.measure_continuity();
-            handles
-                .route_patterns
-                .set(self.routes.patterns().all().len() as f64);
-            handles.plain_filters.set(self.routes.plain_filters() as f64);
-            handles.keyed_filters.set(self.routes.keyed_filters() as f64);
+            gauge!("flotilla_route_patterns").set(self.routes.patterns().all().len() as f64);
+            gauge!("flotilla_plain_filters").set(self.routes.plain_filters() as f64);
+            gauge!("flotilla_keyed_filters").set(self.routes.keyed_filters() as f64);
             if look % UPDATES_PER_STORE_SIZE == 0 {
-                self.measure_store(&handles).await;
+                self.measure_store().await;
             }
             tokio::select! {
                 () = self.local.lifecycle.stop.cancelled() => return,
@@ -111,32 +69,32 @@ impl Ops {
     }
 
     /// Updates the gauges of what the nodes have not agreed on yet.
-    fn measure_agreement(&self, status: &Status, handles: &Handles) {
+    fn measure_agreement(&self, status: &Status) {
         let incomplete = status.shards.iter().filter(|shard| !status.is_complete(shard));
-        handles.incomplete.set(incomplete.count() as f64);
+        gauge!("flotilla_cluster_shards_incomplete").set(incomplete.count() as f64);
         let leaderless = status.shards.iter().filter(|shard| shard.leader.is_none());
-        handles.leaderless.set(leaderless.count() as f64);
-        handles.without_majority.set(status.lost_shards().len() as f64);
+        gauge!("flotilla_cluster_shards_without_leader").set(leaderless.count() as f64);
+        gauge!("flotilla_cluster_shards_without_majority").set(status.lost_shards().len() as f64);
         let differing = self.meta.read(|state| state.setting_differences().len());
-        handles.differing_settings.set(differing as f64);
+        gauge!("flotilla_cluster_settings_differing").set(differing as f64);
     }
 
-    async fn measure_store(&self, handles: &Handles) {
+    async fn measure_store(&self) {
         let (kv, segments) = (
             self.shards.context.kv.clone(),
             self.shards.context.segments.clone(),
         );
         let size = move || Ok::<_, storage::StorageError>(kv.size_on_disk()? + segments.size_on_disk()?);
         if let Ok(Ok(bytes)) = simulation_env::blocking(size).await {
-            handles.state_bytes.set(bytes as f64);
+            gauge!("flotilla_storage_state_size_bytes").set(bytes as f64);
         }
     }
 
-    fn measure(&self, status: &Status, handles: &Handles, leaders: &mut BTreeMap<u64, NodeId>) {
+    fn measure(&self, status: &Status, leaders: &mut BTreeMap<u64, NodeId>) {
         if !status.cluster_id.is_empty() {
             gauge!("flotilla_cluster_info", "cluster_id" => status.cluster_id.clone()).set(1.0);
         }
-        for (state, gauge) in &handles.members {
+        for state in ["up", "down", "leaving"] {
             let own = status.members.iter().map(|member| {
                 if status.is_down(member) {
                     "down"
@@ -146,33 +104,21 @@ impl Ops {
                     "up"
                 }
             });
-            gauge.set(own.filter(|own| own == state).count() as f64);
+            let count = own.filter(|own| *own == state).count();
+            gauge!("flotilla_cluster_members", "state" => state).set(count as f64);
         }
-        handles
-            .has_quorum
-            .set(f64::from(u8::from(self.local.lease.is_held())));
-        handles
-            .leads_meta
-            .set(f64::from(u8::from(self.meta.group.leads())));
-        handles.shards_led.set(
-            status
-                .shards
-                .iter()
-                .filter(|shard| shard.leader == Some(status.node))
-                .count() as f64,
-        );
-        handles.replicas.set(
-            status
-                .shards
-                .iter()
-                .filter(|shard| shard.applied.is_some())
-                .count() as f64,
-        );
+        gauge!("flotilla_cluster_has_quorum").set(f64::from(u8::from(self.local.lease.is_held())));
+        gauge!("flotilla_cluster_is_leader").set(f64::from(u8::from(self.meta.group.leads())));
+        let led = status
+            .shards
+            .iter()
+            .filter(|shard| shard.leader == Some(status.node));
+        gauge!("flotilla_cluster_shards_led").set(led.count() as f64);
+        let held = status.shards.iter().filter(|shard| shard.applied.is_some());
+        gauge!("flotilla_cluster_shard_replicas").set(held.count() as f64);
         let replicas = self.shards.replicas();
         let lag = replicas.filter_map(|replica| replica.lag()).max().unwrap_or(0);
-        handles
-            .lag
-            .set(lag.max(self.meta.group.lag().unwrap_or(0)) as f64);
+        gauge!("flotilla_replication_lag_entries").set(lag.max(self.meta.group.lag().unwrap_or(0)) as f64);
         let seen = status.shards.iter().map(|shard| {
             let group = u64::from(shard.shard) + 1;
             (group, shard.leader)
@@ -183,10 +129,10 @@ impl Ops {
                 .insert(group, leader)
                 .is_some_and(|before| before != leader)
             {
-                handles.leader_changes.increment(1);
+                counter!("flotilla_replication_leader_changes_total").increment(1);
             }
         }
-        handles.log_bytes.set(self.shards.log.size_on_disk() as f64);
+        gauge!("flotilla_storage_log_size_bytes").set(self.shards.log.size_on_disk() as f64);
     }
 }
 
