@@ -14,7 +14,6 @@ mod network;
 mod proposer;
 pub(crate) mod rpc;
 mod runtime;
-mod snapshot_metric;
 pub(crate) mod snapshot_packs;
 mod snapshot_receiver;
 mod snapshot_sender;

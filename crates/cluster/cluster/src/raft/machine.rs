@@ -22,7 +22,6 @@ use tokio::time::Instant;
 use super::convert;
 use super::log_store::{LogStore, Payloads};
 use super::long_work::LongTurn;
-use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::types::{LogId, Responses, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::simulation_env;
 
@@ -248,7 +247,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         self.blocking(move |machine| machine.install(records, bodies))
             .await?;
-        record_snapshot_step(SnapshotStep::Install, began.elapsed());
+        metrics::histogram!("flotilla_snapshot_duration_seconds", "step" => "install")
+            .record(began.elapsed());
         Ok(())
     }
 
@@ -273,7 +273,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             index >= requested,
             "a checkpoint has all that was applied before it"
         );
-        record_snapshot_step(SnapshotStep::Write, began.elapsed());
+        metrics::histogram!("flotilla_snapshot_duration_seconds", "step" => "write").record(began.elapsed());
         Ok(self.snapshot(&applied))
     }
 }

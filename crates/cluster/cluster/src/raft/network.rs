@@ -25,7 +25,6 @@ use tokio::time::Instant;
 use transport::{PeerError, Peers};
 
 use super::commit_notices::CommitNotices;
-use super::snapshot_metric::{SnapshotStep, record_snapshot_step};
 use super::snapshot_sender::Transfer;
 use super::types::{Snapshot, TypeConfig, VoteOf};
 use super::{HeartbeatAnswers, KeptLog, META_GROUP, ReplicaError, SnapshotData, VotePause};
@@ -291,7 +290,8 @@ impl RaftNetworkV2<TypeConfig> for Replica {
             };
             let vote = transfer.run().await?;
             sending.arrived();
-            record_snapshot_step(SnapshotStep::Send, began.elapsed());
+            metrics::histogram!("flotilla_snapshot_duration_seconds", "step" => "send")
+                .record(began.elapsed());
             Ok(vote)
         };
         tokio::select! {
