@@ -169,8 +169,7 @@ impl MetaGroup {
         if self.was_founded {
             return true;
         }
-        let metrics = self.group.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.group.metrics.borrow_watched();
         metrics.last_log_index.is_some() || metrics.current_term > 0 || metrics.last_applied.is_some()
     }
 

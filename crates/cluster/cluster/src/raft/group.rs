@@ -23,6 +23,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::error::Fatal;
 use openraft::impls::BasicNode;
 use openraft::raft::ReadPolicy;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use storage::{GroupId, GroupLog, Note};
 use tokio::sync::watch;
@@ -61,6 +62,7 @@ pub(crate) struct RaftGroup<M: Machine> {
     pub(crate) id: GroupId,
     node: NodeId,
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
+    pub(crate) metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     pub(crate) machine: Arc<M>,
     /// Closed when no task of openraft uses the machine any more.
     machine_users: watch::Sender<()>,
@@ -144,6 +146,7 @@ impl<M: Machine> RaftGroup<M> {
         Ok(Self {
             id,
             node,
+            metrics: raft.metrics(),
             raft,
             machine,
             machine_users,
@@ -206,8 +209,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Whether the current leader has replaced entries that this replica has applied. That happens
     /// only if a majority has lost them.
     fn is_contradicted_by(&self, request: &AppendEntries) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let Some(applied) = &metrics.last_applied else {
             return false;
         };
@@ -306,8 +308,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Sends a heartbeat to each follower, if this replica leads and has any.
     pub(crate) async fn send_heartbeats(&self) {
         let has_followers = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
+            let metrics = self.metrics.borrow_watched();
             let mut replicas = metrics.replication.iter().flat_map(BTreeMap::keys);
             replicas.any(|node| *node != self.node)
         };
@@ -392,7 +393,7 @@ impl<M: Machine> RaftGroup<M> {
         if self.has_diverged.load(Ordering::Acquire) {
             return Some(DIVERGED.to_owned());
         }
-        match &self.raft.metrics().borrow_watched().running_state {
+        match &self.metrics.borrow_watched().running_state {
             Ok(()) | Err(Fatal::Stopped) => None,
             Err(failure) => Some(failure.to_string()),
         }
@@ -476,20 +477,19 @@ impl<M: Machine> RaftGroup<M> {
     /// Whether this node leads and has applied an entry of its own term, and thereby everything
     /// committed before.
     pub(crate) fn is_established_leader(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let applied = metrics.last_applied.as_ref();
         metrics.state == ServerState::Leader
             && applied.is_some_and(|id| id.committed_leader_id().term == metrics.current_term)
     }
 
     pub(crate) fn term(&self) -> u64 {
-        self.raft.metrics().borrow_watched().current_term
+        self.metrics.borrow_watched().current_term
     }
 
     /// The group's leader, as far as this replica knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.raft.metrics().borrow_watched().current_leader
+        self.metrics.borrow_watched().current_leader
     }
 
     /// Waits until this replica follows a leader that is none of these.
@@ -513,8 +513,7 @@ impl<M: Machine> RaftGroup<M> {
     /// ends the leadership at once: the successor is elected without a delay, and its calls may
     /// never arrive here.
     fn since_quorum(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let is_transferred = self.transferred_term.load(Ordering::Acquire) == metrics.current_term;
         if metrics.state != ServerState::Leader || is_transferred {
             return None;
@@ -539,8 +538,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The membership. It is committed unless a change is under way.
     pub(crate) fn members(&self) -> Members {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         Members {
             voters: membership.voter_ids().collect(),
@@ -552,8 +550,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The replicas' addresses in the group's membership.
     pub(crate) fn addresses(&self) -> Vec<(NodeId, String)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
         nodes
             .filter(|(_, node)| !node.addr.is_empty())
@@ -578,8 +575,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Whether a replica has nearly all of this leader's log, and its last membership. A replica
     /// that was being filled is complete by then.
     pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let Some(last) = metrics.last_log_index else {
             return true;
         };
@@ -594,8 +590,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The highest index that this replica knows to be committed.
     pub(crate) fn committed_index(&self) -> LogIndex {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         metrics
             .cluster_committed
             .as_ref()
@@ -604,8 +599,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// Number of entries that the slowest replica lacks; none if this node does not lead.
     pub(crate) fn lag(&self) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let last = metrics.last_log_index?;
         let behind = replication
@@ -617,8 +611,7 @@ impl<M: Machine> RaftGroup<M> {
     /// Index up to which a replica has this leader's log; none if this node does not lead, or the
     /// replica does not belong to the group.
     fn matched(&self, node: NodeId) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let matched = metrics.replication.as_ref()?.get(&node)?;
         Some(matched.as_ref().map_or(0, |id| id.index))
     }
@@ -672,8 +665,7 @@ impl<M: Machine> RaftGroup<M> {
 
     /// The voters that end a committed joint configuration.
     fn abandoned_change(&self) -> Option<BTreeSet<NodeId>> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
         let [old, new] = &metrics.membership_config.membership().get_joint_config()[..] else {
             return None;
         };
