@@ -33,4 +33,4 @@ pub(crate) use retry_gate::RetryGate;
 pub use shown_user::{DIGEST_PREFIX, searched_user, shown_user, split_at_token, token_digest};
 pub(crate) use status_log::StatusLog;
 pub(crate) use view::sum;
-pub use view::{ConnectionSummary, Fetch, NodeRoute, OutboxKind, OutboxMessage, Queued, SessionInfo};
+pub use view::{ConnectionSummary, Fetch, NodeRoute, OutboxKind, OutboxMessage, Queued};

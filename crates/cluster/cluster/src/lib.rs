@@ -39,8 +39,8 @@ pub use base::times::{ANNOUNCE_TIMEOUT, BEAT, DOWN_AFTER_MAX, LEASE_MIN, OVERLAP
 pub use base::{
     AckLevel, Config, ConnectionSummary, DIGEST_PREFIX, Ended, Ending, Fetch, FullBacklogs, Kicked, KickedBy,
     NodeRoute, Observer, OutboxKind, OutboxMessage, PeerConfig, ProposeError, QueuePolicy, Queued,
-    RetainedDone, SessionInfo, SessionWaker, ShareStrategy, StartError, StoredLimits, StreamPolicy,
-    searched_user, shown_user, split_at_token, token_digest,
+    RetainedDone, SessionWaker, ShareStrategy, StartError, StoredLimits, StreamPolicy, searched_user,
+    shown_user, split_at_token, token_digest,
 };
 #[doc(hidden)]
 pub use base::{
@@ -57,7 +57,7 @@ pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::shard::TenantKey;
 pub use cluster_state::{
     DropReason, DropReceiver, EndReason, Fences, Item, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
-    SettingDifference, is_later, is_other_user, shard_of, source_number,
+    SessionView, SettingDifference, is_later, is_other_user, shard_of, source_number,
 };
 pub use health::symptom_name;
 pub use membership::{Blocker, is_surplus_pod};

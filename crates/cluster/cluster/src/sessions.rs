@@ -9,8 +9,8 @@ mod takeover;
 use std::sync::Arc;
 
 use cluster_proto::Owner;
+use cluster_state::SessionView;
 
-use crate::base::SessionInfo;
 use crate::local::LocalNode;
 use crate::membership::Membership;
 use crate::meta::MetaGroup;
@@ -52,30 +52,18 @@ impl Sessions {
         }
     }
 
-    /// The connection that owns a client's session, according to this node's replica of its shard.
-    fn owner(&self, client: &str) -> Option<Owner> {
-        self.shards
-            .slot_of_client(client)?
-            .replica()?
-            .machine
-            .owner(client)
-    }
-
     /// The connection that owns a client's session, if it is on another node.
     pub fn owner_elsewhere(&self, client: &str) -> Option<Owner> {
         if self.local.is_alone() {
             return None;
         }
-        let owner = self.owner(client)?;
-        (owner.node_id() != self.local.id).then_some(owner)
+        let SessionView { owner, connected, .. } = self.session_info(client)?;
+        (connected && owner.node_id() != self.local.id).then_some(owner)
     }
 
     /// State of a client's session, according to this node's replica of its shard.
-    pub fn session_info(&self, client: &str) -> Option<SessionInfo> {
-        self.shards
-            .slot_of_client(client)?
-            .replica()?
-            .machine
-            .session_info(client)
+    pub fn session_info(&self, client: &str) -> Option<SessionView> {
+        let replica = self.shards.slot_of_client(client)?.replica()?;
+        replica.machine.read(|state| state.session(client))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{Author, Epoch, NodeId, Publication, Totals};
+use cluster_proto::{Author, NodeId, Publication, Totals};
 
 /// One message of a session's queue.
 #[derive(Clone, Debug)]
@@ -84,23 +84,6 @@ pub enum Fetch {
     Loading,
     /// The session does not exist, or another connection owns it.
     Gone,
-}
-
-/// State of a session, for operators.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SessionInfo {
-    /// Whether a connection owns the session.
-    pub connected: bool,
-    /// User name of the session's latest CONNECT; empty if there was none.
-    pub user: String,
-    /// Number of the session's latest CONNECT.
-    pub epoch: Epoch,
-    /// Messages not yet acknowledged.
-    pub queued_messages: u64,
-    /// Bytes of the queued messages.
-    pub queued_bytes: u64,
-    /// Number of subscriptions of a persistent session.
-    pub subscriptions: u64,
 }
 
 /// Adds up the totals of several shards.

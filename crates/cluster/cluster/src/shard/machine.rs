@@ -35,8 +35,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use ::bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_proto::{
-    Epoch, Incarnation, LogIndex, NodeId, Owner, Publication, ShardCommand, ShardEntry, ShardId,
-    shard_command,
+    Epoch, Incarnation, LogIndex, NodeId, Publication, ShardCommand, ShardEntry, ShardId, shard_command,
 };
 use cluster_state::{ApplyContext, Effect, EndReason, EntryKind, OutboxMarks, ShardState, StreamDrop};
 use futures_util::future::BoxFuture;
@@ -55,7 +54,7 @@ use loading::Loads;
 pub(crate) use stopped::StoppedShard;
 
 use super::body_cache::Bodies;
-use crate::base::{FaultInjection, Observer, SessionInfo, SessionWaker, fault};
+use crate::base::{FaultInjection, Observer, SessionWaker, fault};
 use crate::raft::{
     Applied, LongTurn, LongWork, Machine, OwnBodies, Readers, Responses, SHORT_DELIVERIES_MAX, SnapshotBodies,
 };
@@ -378,24 +377,6 @@ impl Shard {
             }
         };
         self.read(|state| state.retained_part(filter, from, now_ms, TOPICS_PER_BATCH, &mut visit))
-    }
-
-    pub(crate) fn session_info(&self, client: &str) -> Option<SessionInfo> {
-        let session = self.read(|state| state.session(client))?;
-        Some(SessionInfo {
-            connected: session.connected,
-            user: session.user,
-            epoch: Epoch(session.owner.epoch),
-            queued_messages: session.queued_messages,
-            queued_bytes: session.queued_bytes,
-            subscriptions: session.subscriptions,
-        })
-    }
-
-    /// The connection that owns a session.
-    pub(crate) fn owner(&self, client: &str) -> Option<Owner> {
-        let session = self.read(|state| state.session(client))?;
-        session.connected.then_some(session.owner)
     }
 
     pub(crate) fn totals(&self) -> Totals {

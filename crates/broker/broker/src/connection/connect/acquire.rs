@@ -168,7 +168,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Some(owner);
         }
         let session = sessions.session_info(&connect.client)?;
-        let is_own = session.epoch.0 == owner.epoch && may_resume(&session.user, &connect.access);
+        let is_own = session.owner.epoch == owner.epoch && may_resume(&session.user, &connect.access);
         is_own.then_some(owner)
     }
 
