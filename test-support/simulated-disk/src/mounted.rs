@@ -1,7 +1,8 @@
 //! Access to a simulated disk between two crashes of its machine. After a crash, all operations
 //! fail and syncs have no effect.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -53,7 +54,6 @@ impl Mounted {
         Box::new(SimulatedFile {
             mounted: self.clone(),
             file,
-            position: 0,
         })
     }
 
@@ -124,8 +124,8 @@ impl MountedDisk for Mounted {
     }
 
     fn write_whole(&self, path: &Path, contents: &[u8]) -> io::Result<()> {
-        let mut file = self.create(path)?;
-        file.write_all(contents)?;
+        let file = self.create(path)?;
+        file.write_all_at(contents, 0)?;
         file.sync()?;
         self.with(|_| Ok(()))
     }
@@ -195,19 +195,13 @@ impl Drop for SimulatedLock {
     }
 }
 
-/// An open file with a position.
-#[derive(Clone)]
+/// An open file.
 struct SimulatedFile {
     mounted: Mounted,
     file: FileNumber,
-    position: usize,
 }
 
 impl TestFile for SimulatedFile {
-    fn duplicate(&self) -> Box<dyn TestFile> {
-        Box::new(self.clone())
-    }
-
     fn length(&self) -> io::Result<usize> {
         self.mounted.with(|disk| Ok(disk.content(self.file)?.length()))
     }
@@ -220,13 +214,7 @@ impl TestFile for SimulatedFile {
         self.mounted.synced(|disk| disk.sync(self.file))
     }
 
-    fn truncate(&mut self, length: usize) -> io::Result<()> {
-        self.set_length(length)?;
-        self.position = length;
-        Ok(())
-    }
-
-    fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
+    fn allocate(&self, offset: usize, size: usize) -> io::Result<()> {
         let more = (offset + size).saturating_sub(self.length()?);
         // The engine ignores a failure, so a disk that is too small allocates nothing.
         if more > 0 && self.mounted.disk.0.lock().can_hold(more) {
@@ -237,45 +225,19 @@ impl TestFile for SimulatedFile {
     }
 }
 
-impl Read for SimulatedFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+impl FileExt for SimulatedFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let hook = self.mounted.disk.0.lock().in_next_read.take();
         if let Some(hook) = hook {
             hook();
         }
-        let file = self.file;
-        let position = self.position;
-        let count = self
-            .mounted
-            .with(|disk| Ok(disk.content(file)?.read(position, buffer)))?;
-        self.position += count;
-        Ok(count)
+        self.mounted
+            .with(|disk| Ok(disk.content(self.file)?.read(offset as usize, buffer)))
     }
-}
 
-impl Write for SimulatedFile {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let file = self.file;
-        let position = self.position;
-        self.mounted.with(|disk| disk.write(file, position, bytes))?;
-        self.position += bytes.len();
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        self.mounted
+            .with(|disk| disk.write(self.file, offset as usize, bytes))?;
         Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Seek for SimulatedFile {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let position = match to {
-            SeekFrom::Start(position) => Some(position),
-            SeekFrom::Current(distance) => (self.position as u64).checked_add_signed(distance),
-            SeekFrom::End(distance) => (self.length()? as u64).checked_add_signed(distance),
-        };
-        let position = position.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-        self.position = position as usize;
-        Ok(position)
     }
 }

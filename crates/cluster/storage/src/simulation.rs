@@ -1,7 +1,8 @@
 //! The interface of a disk that a test provides in place of the machine's file systems.
 
 use std::fmt::Debug;
-use std::io::{self, Read, Seek, Write};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -57,18 +58,14 @@ pub trait MountedDisk: Debug + Send + Sync {
     fn lock(&self, path: &Path) -> Option<Lock>;
 }
 
-/// An open file on a simulated disk, with a position.
-pub trait TestFile: Read + Write + Seek + Send + Sync {
-    /// Returns another handle of the file, with a position of its own.
-    fn duplicate(&self) -> Box<dyn TestFile>;
+/// An open file on a simulated disk.
+pub trait TestFile: FileExt + Send + Sync {
     /// The length of the file.
     fn length(&self) -> io::Result<usize>;
     /// Cuts or extends the file.
     fn set_length(&self, length: usize) -> io::Result<()>;
-    /// Cuts the file, and moves the position to its end.
-    fn truncate(&mut self, length: usize) -> io::Result<()>;
     /// Reserves space for later writes.
-    fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()>;
+    fn allocate(&self, offset: usize, size: usize) -> io::Result<()>;
     /// Makes the content durable.
     fn sync(&self) -> io::Result<()>;
 }

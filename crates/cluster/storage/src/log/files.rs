@@ -12,10 +12,9 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 
 use super::truncation::{LogFileName, Queue, TruncationGuard};
 use crate::files::{Mount, failed};
-use crate::{DiskReserve, Listing, MountedDisk, StorageError, TestFile};
+use crate::{DiskReserve, Listing, StorageError, TestFile};
 
 type RealHandle = <DefaultFileSystem as FileSystem>::Handle;
-type RealFile = <DefaultFileSystem as FileSystem>::Reader;
 
 /// The engine rewrites entries in batches of at least this size. Only the last one is smaller, and
 /// old files are removed right after it.
@@ -32,20 +31,11 @@ pub(super) struct RewritePostponed;
 pub(super) struct LogFiles {
     /// The names of spare files that are erased, although the engine still plans to reuse them.
     erased: Mutex<BTreeSet<OsString>>,
-    backing: Backing,
+    directory: PathBuf,
+    /// For a simulated disk, a real directory with the names of its files.
+    listing: Option<Listing>,
     truncation: Arc<TruncationGuard>,
     reserve: Option<DiskReserve>,
-}
-
-enum Backing {
-    Real {
-        directory: PathBuf,
-    },
-    Simulated {
-        disk: Arc<dyn MountedDisk>,
-        directory: PathBuf,
-        listing: Listing,
-    },
 }
 
 impl LogFiles {
@@ -55,21 +45,14 @@ impl LogFiles {
         reserve: Option<DiskReserve>,
     ) -> Result<Self, StorageError> {
         let truncation = Arc::new(TruncationGuard::open(&mount, directory)?);
-        let directory = directory.to_path_buf();
-        let backing = match mount {
-            Mount::Real => Backing::Real { directory },
-            Mount::Simulated(disk) => {
-                let listing = disk.listing(&directory).map_err(failed(&directory))?;
-                Backing::Simulated {
-                    disk,
-                    directory,
-                    listing,
-                }
-            }
+        let listing = match mount {
+            Mount::Real => None,
+            Mount::Simulated(disk) => Some(disk.listing(directory).map_err(failed(directory))?),
         };
         Ok(Self {
             erased: Mutex::default(),
-            backing,
+            directory: directory.to_path_buf(),
+            listing,
             truncation,
             reserve,
         })
@@ -78,9 +61,9 @@ impl LogFiles {
     /// The directory that the engine is configured with. For a simulated disk, it is a real one
     /// that contains only the names of the files.
     pub(super) fn engine_directory(&self) -> &Path {
-        match &self.backing {
-            Backing::Real { directory } => directory,
-            Backing::Simulated { listing, .. } => (**listing).as_ref(),
+        match &self.listing {
+            None => &self.directory,
+            Some(listing) => (**listing).as_ref(),
         }
     }
 
@@ -94,8 +77,7 @@ impl LogFiles {
     }
 
     pub(super) fn directory(&self) -> &Path {
-        let (Backing::Real { directory } | Backing::Simulated { directory, .. }) = &self.backing;
-        directory
+        &self.directory
     }
 
     pub(super) fn mount(&self) -> &Mount {
@@ -123,14 +105,14 @@ impl LogFiles {
     /// Whether the disk has power, as a real one always does. Without power, syncs of a simulated
     /// disk succeed but have no effect.
     pub(super) fn has_power(&self) -> bool {
-        match &self.backing {
-            Backing::Real { .. } => true,
-            Backing::Simulated { disk, .. } => disk.has_power(),
+        match self.mount() {
+            Mount::Real => true,
+            Mount::Simulated(disk) => disk.has_power(),
         }
     }
 
     pub(super) fn is_simulated(&self) -> bool {
-        matches!(self.backing, Backing::Simulated { .. })
+        self.listing.is_some()
     }
 
     pub(super) fn keep_from_reuse(&self, spare: &[PathBuf]) {
@@ -154,6 +136,12 @@ impl LogFiles {
         }
     }
 
+    /// Maps a path in the engine's directory to the path on the simulated disk.
+    fn simulated_path(&self, engine_path: impl AsRef<Path>) -> PathBuf {
+        let name = engine_path.as_ref().file_name();
+        self.directory.join(name.unwrap_or_default())
+    }
+
     fn handle(&self, path: &Path, file: OpenFile) -> LogHandle {
         LogHandle {
             file,
@@ -166,11 +154,6 @@ impl LogFiles {
     }
 }
 
-/// Maps a path in the engine's directory to the path on the simulated disk.
-fn simulated_path(directory: &Path, engine_path: &Path) -> PathBuf {
-    directory.join(engine_path.file_name().unwrap_or_default())
-}
-
 fn with_room<T>(reserve: Option<&DiskReserve>, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     match reserve {
         Some(reserve) => reserve.with_room(write),
@@ -179,8 +162,24 @@ fn with_room<T>(reserve: Option<&DiskReserve>, mut write: impl FnMut() -> io::Re
 }
 
 enum OpenFile {
-    Real(Arc<RealHandle>),
+    Real(RealHandle),
     Simulated(Box<dyn TestFile>),
+}
+
+impl OpenFile {
+    fn length(&self) -> io::Result<usize> {
+        match self {
+            Self::Real(file) => file.file_size(),
+            Self::Simulated(file) => file.length(),
+        }
+    }
+
+    fn set_length(&self, length: usize) -> io::Result<()> {
+        match self {
+            Self::Real(file) => file.truncate(length),
+            Self::Simulated(file) => file.set_length(length),
+        }
+    }
 }
 
 /// An open log file.
@@ -215,14 +214,8 @@ impl LogHandle {
     }
 }
 
-enum Stream {
-    Real(RealFile),
-    Simulated(Box<dyn TestFile>),
-}
-
 /// A reader or writer of an open file, with its position.
 pub(super) struct LogFile {
-    stream: Stream,
     position: u64,
     handle: Arc<LogHandle>,
 }
@@ -234,44 +227,35 @@ impl FileSystem for LogFiles {
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogHandle> {
         let path = path.as_ref();
-        let file = with_room(self.reserve.as_ref(), || match &self.backing {
-            Backing::Real { .. } => Ok(OpenFile::Real(Arc::new(DefaultFileSystem.create(path)?))),
-            Backing::Simulated { disk, directory, .. } => disk
-                .create(&simulated_path(directory, path))
-                .map(OpenFile::Simulated),
+        let file = with_room(self.reserve.as_ref(), || match self.mount() {
+            Mount::Real => DefaultFileSystem.create(path).map(OpenFile::Real),
+            Mount::Simulated(disk) => disk.create(&self.simulated_path(path)).map(OpenFile::Simulated),
         });
         Ok(self.handle(path, file?))
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<LogHandle> {
         let path = path.as_ref();
-        let file = match &self.backing {
-            Backing::Real { .. } => OpenFile::Real(Arc::new(DefaultFileSystem.open(path, permission)?)),
-            Backing::Simulated { disk, directory, .. } => {
-                OpenFile::Simulated(disk.open(&simulated_path(directory, path))?)
-            }
+        let file = match self.mount() {
+            Mount::Real => OpenFile::Real(DefaultFileSystem.open(path, permission)?),
+            Mount::Simulated(disk) => OpenFile::Simulated(disk.open(&self.simulated_path(path))?),
         };
         Ok(self.handle(path, file))
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         self.truncation.record()?;
-        match &self.backing {
-            Backing::Real { .. } => DefaultFileSystem.delete(path),
-            Backing::Simulated { disk, directory, .. } => {
-                disk.remove(&simulated_path(directory, path.as_ref()))
-            }
+        match self.mount() {
+            Mount::Real => DefaultFileSystem.delete(path),
+            Mount::Simulated(disk) => disk.remove(&self.simulated_path(path)),
         }
     }
 
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
         self.truncation.record()?;
-        match &self.backing {
-            Backing::Real { .. } => DefaultFileSystem.rename(from, to),
-            Backing::Simulated { disk, directory, .. } => disk.rename(
-                &simulated_path(directory, from.as_ref()),
-                &simulated_path(directory, to.as_ref()),
-            ),
+        match self.mount() {
+            Mount::Real => DefaultFileSystem.rename(from, to),
+            Mount::Simulated(disk) => disk.rename(&self.simulated_path(from), &self.simulated_path(to)),
         }?;
         // The engine reuses old log files: it renames them and then writes a new header. After a
         // crash, the old name must not come back with an incomplete header.
@@ -290,15 +274,7 @@ impl FileSystem for LogFiles {
     }
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
-        let stream = match &handle.file {
-            OpenFile::Real(file) => Stream::Real(DefaultFileSystem.new_reader(file.clone())?),
-            OpenFile::Simulated(file) => Stream::Simulated(file.duplicate()),
-        };
-        Ok(LogFile {
-            stream,
-            position: 0,
-            handle,
-        })
+        Ok(LogFile { position: 0, handle })
     }
 
     fn new_writer(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
@@ -312,18 +288,11 @@ impl Handle for LogHandle {
         if let Some(name) = self.name {
             self.truncation.check(name, length as u64)?;
         }
-        match &self.file {
-            OpenFile::Real(file) => file.truncate(length),
-            OpenFile::Simulated(file) => file.set_length(length),
-        }
+        self.file.set_length(length)
     }
 
     fn file_size(&self) -> io::Result<usize> {
-        let length = match &self.file {
-            OpenFile::Real(file) => file.file_size(),
-            OpenFile::Simulated(file) => file.length(),
-        };
-        Ok(length?.min(self.length_max))
+        Ok(self.file.length()?.min(self.length_max))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -341,9 +310,9 @@ impl Handle for LogHandle {
 
 impl Read for LogFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = match &mut self.stream {
-            Stream::Real(file) => file.read(buffer),
-            Stream::Simulated(file) => file.read(buffer),
+        let count = match &self.handle.file {
+            OpenFile::Real(file) => file.read(self.position as usize, buffer),
+            OpenFile::Simulated(file) => file.read_at(buffer, self.position),
         }?;
         self.position += count as u64;
         Ok(count)
@@ -353,10 +322,9 @@ impl Read for LogFile {
 impl Write for LogFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.handle.check_room(bytes.len())?;
-        let stream = &mut self.stream;
-        let count = with_room(self.handle.reserve.as_ref(), || match stream {
-            Stream::Real(file) => file.write(bytes),
-            Stream::Simulated(file) => file.write(bytes),
+        let count = with_room(self.handle.reserve.as_ref(), || match &self.handle.file {
+            OpenFile::Real(file) => file.write(self.position as usize, bytes),
+            OpenFile::Simulated(file) => file.write_at(bytes, self.position),
         })?;
         self.position += count as u64;
         self.handle.written.fetch_max(self.position, Ordering::AcqRel);
@@ -364,29 +332,25 @@ impl Write for LogFile {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match &mut self.stream {
-            Stream::Real(file) => file.flush(),
-            Stream::Simulated(file) => file.flush(),
-        }
+        Ok(())
     }
 }
 
 impl Seek for LogFile {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        self.position = match &mut self.stream {
-            Stream::Real(file) => file.seek(to),
-            Stream::Simulated(file) => file.seek(to),
-        }?;
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(distance) => self.position.checked_add_signed(distance),
+            SeekFrom::End(distance) => (self.handle.file.length()? as u64).checked_add_signed(distance),
+        };
+        self.position = position.ok_or(io::ErrorKind::InvalidInput)?;
         Ok(self.position)
     }
 }
 
 impl WriteExt for LogFile {
     fn truncate(&mut self, length: usize) -> io::Result<()> {
-        match &mut self.stream {
-            Stream::Real(file) => WriteExt::truncate(file, length),
-            Stream::Simulated(file) => file.truncate(length),
-        }?;
+        self.handle.file.set_length(length)?;
         self.position = length as u64;
         // This removes the remains of a failed write, which therefore do not count as written.
         self.handle.written.fetch_min(self.position, Ordering::AcqRel);
@@ -394,9 +358,9 @@ impl WriteExt for LogFile {
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        match &mut self.stream {
-            Stream::Real(file) => file.allocate(offset, size),
-            Stream::Simulated(file) => file.allocate(offset, size),
+        match &self.handle.file {
+            OpenFile::Real(file) => file.allocate(offset, size),
+            OpenFile::Simulated(file) => file.allocate(offset, size),
         }
     }
 }

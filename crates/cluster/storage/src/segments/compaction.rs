@@ -177,7 +177,7 @@ impl Segments {
     fn copy(&self, run: Range<usize>, needed: &[SegmentKey]) -> Result<Self, StorageError> {
         let mut writer = self.emptied().writer();
         for segment in &self.list[run] {
-            let mut file = segment.file.open()?;
+            let file = segment.file.open()?;
             for place in needed_places(segment, needed) {
                 writer.put(place.key, &file.read_record(*place)?)?;
             }

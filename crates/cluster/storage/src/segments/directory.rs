@@ -81,7 +81,7 @@ impl SegmentDir {
         }
         let restore = |segment: &SegmentLength| {
             let file = self.file(&name, segment.number, true);
-            let mut open = file.open()?;
+            let open = file.open()?;
             let places = open.read_places(segment.length)?;
             open.cut(segment.length)?;
             Ok(Segment {

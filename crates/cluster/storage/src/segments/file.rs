@@ -1,7 +1,7 @@
 //! One segment file, on a real or a simulated disk.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,7 +87,7 @@ impl Drop for SegmentFile {
 
 impl OpenFile {
     /// Reads a record's value, and verifies its checksum.
-    pub(super) fn read_record(&mut self, place: Place) -> Result<Bytes, StorageError> {
+    pub(super) fn read_record(&self, place: Place) -> Result<Bytes, StorageError> {
         let mut record = Bytes::from(self.read(place.offset, RECORD_HEAD_BYTES + place.length as usize)?);
         let (head, value) = record.split_at(RECORD_HEAD_BYTES);
         if head != format::record_head(&place.key, value) {
@@ -99,7 +99,7 @@ impl OpenFile {
     }
 
     /// Reads the places of all records in the first `length` bytes.
-    pub(super) fn read_places(&mut self, length: u32) -> Result<Vec<Place>, StorageError> {
+    pub(super) fn read_places(&self, length: u32) -> Result<Vec<Place>, StorageError> {
         let mut places = Vec::new();
         let mut end = length;
         while end > 0 || places.is_empty() {
@@ -114,7 +114,7 @@ impl OpenFile {
     }
 
     /// Reads the index of the batch that ends at `end`. Returns the start of the batch.
-    fn read_index(&mut self, end: u32, places: &mut Vec<Place>) -> Result<Option<u32>, StorageError> {
+    fn read_index(&self, end: u32, places: &mut Vec<Place>) -> Result<Option<u32>, StorageError> {
         let Some(trailer) = end.checked_sub(TRAILER_BYTES as u32) else {
             return Ok(None);
         };
@@ -126,13 +126,11 @@ impl OpenFile {
         Ok(format::decode_index(&index, start, places))
     }
 
-    fn read(&mut self, offset: u32, length: usize) -> Result<Vec<u8>, StorageError> {
+    fn read(&self, offset: u32, length: usize) -> Result<Vec<u8>, StorageError> {
         let mut bytes = vec![0; length];
-        let read = match &mut self.handle {
+        let read = match &self.handle {
             Handle::Real(file) => file.read_exact_at(&mut bytes, offset.into()),
-            Handle::Simulated(file) => file
-                .seek(SeekFrom::Start(offset.into()))
-                .and_then(|_| file.read_exact(&mut bytes)),
+            Handle::Simulated(file) => file.read_exact_at(&mut bytes, offset.into()),
         };
         match read {
             Ok(()) => Ok(bytes),
@@ -144,12 +142,10 @@ impl OpenFile {
         }
     }
 
-    pub(super) fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), StorageError> {
-        let written = match &mut self.handle {
+    pub(super) fn write(&self, offset: u32, bytes: &[u8]) -> Result<(), StorageError> {
+        let written = match &self.handle {
             Handle::Real(file) => file.write_all_at(bytes, offset.into()),
-            Handle::Simulated(file) => file
-                .seek(SeekFrom::Start(offset.into()))
-                .and_then(|_| file.write_all(bytes)),
+            Handle::Simulated(file) => file.write_all_at(bytes, offset.into()),
         };
         written.map_err(failed(&self.path))
     }
