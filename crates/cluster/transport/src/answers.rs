@@ -6,9 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use cluster_proto::{
-    CallRequest, CallResponse, Cut, Failed, Introduction, call_request, call_response, failed,
-};
+use cluster_proto::failed::Reason;
+use cluster_proto::{CallRequest, CallResponse, Cut, Failed, Introduction, call_request, call_response};
 use futures_util::Stream;
 use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
@@ -20,7 +19,6 @@ use tonic::{Status, Streaming};
 use crate::bodies::Bodies;
 use crate::body_reads::answer_read;
 use crate::cuts::cut;
-use crate::error::failed;
 use crate::limits::{BODY_BYTES_MIN, ESSENTIAL_CALLS_MAX, MESSAGE_BYTES_MAX};
 use crate::peers::Peers;
 use crate::server::PeerService;
@@ -39,27 +37,20 @@ impl Reply {
     }
 
     /// Sends a failure.
-    pub fn fail(self, failed: Failed) {
-        self.send(call_response::Body::Failed(failed));
+    pub fn fail(self, reason: Reason, detail: impl Into<String>) {
+        self.send(call_response::Body::Failed(Failed::new(reason, detail)));
     }
 
     fn answer(&mut self, body: call_response::Body) {
         let Some(answers) = self.answers.take() else {
             return;
         };
-        let mut response = CallResponse {
-            id: self.id,
-            body: Some(body),
-            cuts: Vec::new(),
-        };
+        let mut response = response(self.id, body);
         let bytes = response.encoded_len();
         // An oversized answer would end the stream, and with it all other calls.
         if bytes > MESSAGE_BYTES_MAX {
-            let body = failed(
-                failed::Reason::Unknown,
-                "the answer exceeds the size limit of a message",
-            );
-            response.body = Some(call_response::Body::Failed(body));
+            let failed = Failed::new(Reason::Unknown, "the answer exceeds the size limit of a message");
+            response.body = Some(call_response::Body::Failed(failed));
         } else if bytes >= BODY_BYTES_MIN
             && let Some(body) = &mut response.body
         {
@@ -69,12 +60,18 @@ impl Reply {
     }
 }
 
+fn response(id: u64, body: call_response::Body) -> CallResponse {
+    CallResponse {
+        id,
+        body: Some(body),
+        cuts: Vec::new(),
+    }
+}
+
 impl Drop for Reply {
     fn drop(&mut self) {
-        self.answer(call_response::Body::Failed(failed(
-            failed::Reason::Stopping,
-            "the node is stopping",
-        )));
+        let failed = Failed::new(Reason::Stopping, "the node is stopping");
+        self.answer(call_response::Body::Failed(failed));
     }
 }
 
@@ -137,11 +134,7 @@ impl Answering {
         stop: &CancellationToken,
     ) -> Self {
         Self {
-            first: Some(CallResponse {
-                id: 0,
-                body: Some(call_response::Body::Done(cluster_proto::Empty {})),
-                cuts: Vec::new(),
-            }),
+            first: Some(response(0, call_response::Body::Done(cluster_proto::Empty {}))),
             calls: Some(Calls {
                 requests,
                 from,
@@ -160,11 +153,7 @@ impl Answering {
     /// The response to a refused opening.
     pub(crate) fn refused(failed: Failed) -> Self {
         Self {
-            first: Some(CallResponse {
-                id: 0,
-                body: Some(call_response::Body::Failed(failed)),
-                cuts: Vec::new(),
-            }),
+            first: Some(response(0, call_response::Body::Failed(failed))),
             calls: None,
         }
     }
@@ -220,10 +209,7 @@ impl Calls {
         match request.body {
             None | Some(call_request::Body::Opening(_)) => {
                 // The body is a kind of request that only newer versions support.
-                reply.fail(failed(
-                    failed::Reason::Unknown,
-                    "this version does not support the request",
-                ));
+                reply.fail(Reason::Unknown, "this version does not support the request");
             }
             Some(call_request::Body::ReadBody(read)) => {
                 reply.send(answer_read(read, self.peers.bodies(), self.peers.line()))
@@ -244,10 +230,7 @@ impl Calls {
             return self.service.call(&self.from, body, reply);
         }
         let Some(caller) = self.peers.node(self.from.node_id()) else {
-            return reply.fail(failed(
-                failed::Reason::Busy,
-                "the caller's address is not known yet",
-            ));
+            return reply.fail(Reason::Busy, "the caller's address is not known yet");
         };
         let service = Arc::clone(&self.service);
         let from = self.from.clone();
@@ -256,7 +239,7 @@ impl Calls {
             OptionFuture::from(earlier).await;
             match completed {
                 Ok(body) => service.call(&from, body, reply),
-                Err(error) => reply.fail(failed(failed::Reason::Busy, error.to_string())),
+                Err(error) => reply.fail(Reason::Busy, error.to_string()),
             }
         });
         self.proposals.retain(|_, task| !task.is_finished());

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_proto::{Cut, ReadBody, call_request, call_response, failed};
+use cluster_proto::{Cut, Failed, ReadBody, call_request, call_response, failed};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
 use crate::bodies::Bodies;
 use crate::cuts::{Carrier, invalid, join};
-use crate::error::{PeerError, failed};
+use crate::error::PeerError;
 use crate::limits::{
     BODY_BYTES_MIN, FULL_LINE_AFTER, MESSAGE_BYTES_MAX, PIECE_BYTES, PIECE_TIMEOUT, STREAM_WINDOW,
 };
@@ -76,7 +76,7 @@ pub(crate) fn answer_read(read: ReadBody, bodies: &Bodies, line: &Line) -> call_
     let range = read.offset as usize..read.offset.saturating_add(read.length) as usize;
     match bodies.content(read.body) {
         Some(body) if range.end <= body.len() => call_response::Body::BodyPiece(body.slice(range)),
-        _ => call_response::Body::Failed(failed(
+        _ => call_response::Body::Failed(Failed::new(
             failed::Reason::Unknown,
             "the large body is no longer kept",
         )),

@@ -58,15 +58,6 @@ impl PeerError {
     }
 }
 
-/// Builds a failure answer.
-pub(crate) fn failed(reason: failed::Reason, detail: impl Into<String>) -> Failed {
-    Failed {
-        reason: reason.into(),
-        leader: 0,
-        detail: detail.into(),
-    }
-}
-
 pub(crate) fn unreachable(reason: impl Into<String>) -> PeerError {
     PeerError::Unreachable(reason.into())
 }

@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Status, Streaming};
 
-use crate::error::failed;
 use crate::limits::{LANES, RECEIVED_MAX};
 use crate::server::PeerService;
 
@@ -62,7 +61,7 @@ impl Received {
     /// Opens a new stream of a lane.
     fn open(&self, node: NodeId, opening: &LaneOpening) -> Result<LaneStream, Failed> {
         if opening.lane >= LANES || opening.first_sequence == 0 {
-            return Err(failed(failed::Reason::Refused, "invalid lane"));
+            return Err(Failed::new(failed::Reason::Refused, "invalid lane"));
         }
         let lane = {
             let mut lanes = self.lanes.lock();
@@ -70,7 +69,7 @@ impl Received {
                 lanes.retain(|_, position| position.try_lock().is_none_or(|position| position.open));
             }
             if lanes.len() >= RECEIVED_MAX {
-                return Err(failed(failed::Reason::Busy, "too many open lanes"));
+                return Err(Failed::new(failed::Reason::Busy, "too many open lanes"));
             }
             Arc::clone(lanes.entry((node, opening.lane)).or_default())
         };

@@ -50,19 +50,12 @@ impl Service {
         self.node
             .upgrade()
             .filter(|node| !node.local.lifecycle.stop.is_cancelled())
-            .ok_or(Failed {
-                reason: Reason::Stopping.into(),
-                ..Failed::default()
-            })
+            .ok_or(Failed::new(Reason::Stopping, ""))
     }
 }
 
 fn refused(detail: impl Into<String>) -> Failed {
-    Failed {
-        reason: Reason::Refused.into(),
-        leader: 0,
-        detail: detail.into(),
-    }
+    Failed::new(Reason::Refused, detail)
 }
 
 fn refusal(detail: &str) -> call_response::Body {
@@ -218,12 +211,8 @@ impl PeerService for Service {
             ));
         }
         if node.meta.is_retired(from.node_id()) {
-            return Err(Failed {
-                reason: Reason::Retired.into(),
-                leader: 0,
-                detail: "this node's id was retired: delete its data directory to join as a new node"
-                    .to_owned(),
-            });
+            let detail = "this node's id was retired: delete its data directory to join as a new node";
+            return Err(Failed::new(Reason::Retired, detail));
         }
         node.check_certificate(from, proof)?;
         node.membership.record_introduction(from);
@@ -256,14 +245,6 @@ impl PeerService for Service {
         if let Ok(node) = self.node() {
             node.local.observer.forwarded(from.node_id(), messages);
         }
-    }
-}
-
-fn unknown(detail: String) -> Failed {
-    Failed {
-        reason: Reason::Unknown.into(),
-        leader: 0,
-        detail,
     }
 }
 
@@ -551,7 +532,7 @@ fn raft_failure(error: ReplicaError) -> call_response::Body {
     if !matches!(error, ReplicaError::NoRoom) {
         warn!(detail, "handling a raft request failed");
     }
-    call_response::Body::Failed(unknown(detail))
+    call_response::Body::Failed(Failed::new(Reason::Unknown, detail))
 }
 
 /// A result as peers expect it: the reason for a refusal, or the empty text for success.

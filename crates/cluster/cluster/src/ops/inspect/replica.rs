@@ -58,11 +58,8 @@ impl Ops {
     /// Answers another node's question.
     pub(crate) async fn answer_inspect(&self, request: Inspect) -> call_response::Body {
         let Some(question) = request.question else {
-            return call_response::Body::Failed(Failed {
-                reason: Reason::Unknown.into(),
-                leader: 0,
-                detail: "this node runs a version that does not know the question".to_owned(),
-            });
+            let detail = "this node runs a version that does not know the question";
+            return call_response::Body::Failed(Failed::new(Reason::Unknown, detail));
         };
         let shard = ShardId(u16::try_from(request.shard).unwrap_or(u16::MAX));
         let found = match protocol_9::new_question(&question) {
