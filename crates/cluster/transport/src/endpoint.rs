@@ -20,27 +20,13 @@ use crate::received::{Acknowledging, Received};
 use crate::server::PeerService;
 
 pub(crate) struct Endpoint {
-    service: Arc<dyn PeerService>,
-    received: Arc<Received>,
-    peers: Peers,
-    stop: CancellationToken,
+    pub(crate) service: Arc<dyn PeerService>,
+    pub(crate) received: Arc<Received>,
+    pub(crate) peers: Peers,
+    pub(crate) stop: CancellationToken,
 }
 
 impl Endpoint {
-    pub(crate) fn new(
-        service: Arc<dyn PeerService>,
-        received: Arc<Received>,
-        peers: Peers,
-        stop: CancellationToken,
-    ) -> Self {
-        Self {
-            service,
-            received,
-            peers,
-            stop,
-        }
-    }
-
     fn check_peer(&self, opening: &Opening, caller: &Caller) -> Result<(), Failed> {
         self.service.check_peer(opening, &caller.proof)?;
         if let Some(node) = &opening.from {

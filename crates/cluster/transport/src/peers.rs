@@ -244,13 +244,10 @@ impl Peers {
         request: HelloRequest,
         within: Duration,
     ) -> BoxFuture<'a, Result<HelloResponse, PeerError>> {
-        Box::pin(async move {
-            with_deadline(within, async {
-                let mut client = client(connect(&*self.inner.net, address).await?);
-                client.hello(request).await.map_err(lost)
-            })
-            .await
-        })
+        Box::pin(with_deadline(within, async move {
+            let mut client = client(connect(&*self.inner.net, address).await?);
+            client.hello(request).await.map_err(lost)
+        }))
     }
 
     /// Asks the node at an address to join a cluster that is being founded.
@@ -263,13 +260,10 @@ impl Peers {
         request: AdoptRequest,
         within: Duration,
     ) -> BoxFuture<'a, Result<AdoptResponse, PeerError>> {
-        Box::pin(async move {
-            with_deadline(within, async {
-                let mut client = client(connect(&*self.inner.net, address).await?);
-                client.adopt(request).await.map_err(lost)
-            })
-            .await
-        })
+        Box::pin(with_deadline(within, async move {
+            let mut client = client(connect(&*self.inner.net, address).await?);
+            client.adopt(request).await.map_err(lost)
+        }))
     }
 
     /// Calls a node. The call is enqueued before this returns, so the calls of a channel are sent

@@ -68,22 +68,23 @@ pub fn serve(
     peers: Peers,
     stop: CancellationToken,
 ) -> BoxFuture<'static, io::Result<()>> {
+    let endpoint = Endpoint {
+        service,
+        received,
+        peers,
+        stop,
+    };
     // Boxing the future compiles the server once, in this crate, instead of in each crate that
     // calls it.
-    Box::pin(serve_until(incoming, service, received, peers, stop))
+    Box::pin(serve_until(incoming, endpoint))
 }
 
-async fn serve_until(
-    incoming: Box<dyn Incoming>,
-    service: Arc<dyn PeerService>,
-    received: Arc<Received>,
-    peers: Peers,
-    stop: CancellationToken,
-) -> io::Result<()> {
+async fn serve_until(incoming: Box<dyn Incoming>, endpoint: Endpoint) -> io::Result<()> {
+    let (peers, stop) = (endpoint.peers.clone(), endpoint.stop.clone());
     // Close all connections even if this future is dropped.
     let cut = CancellationToken::new();
     let _cut_at_last = cut.clone().drop_guard();
-    let peer = PeerServer::new(Endpoint::new(service, received, peers.clone(), stop.clone()))
+    let peer = PeerServer::new(endpoint)
         .max_decoding_message_size(FRAME_BYTES_MAX)
         .max_encoding_message_size(FRAME_BYTES_MAX);
     let serving = server()
