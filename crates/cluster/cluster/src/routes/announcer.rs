@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use super::CHANGES_MAX;
 use super::page::page_of;
+use super::shard_routes::share_route;
 
 /// Delay before the route of a filter without subscribers is removed. Clients often reconnect
 /// within this time.
@@ -188,13 +189,9 @@ fn node_route(node: NodeId, filter: &str, route: Option<Route>, version: u64) ->
 
 fn set_route(routes: &mut BTreeMap<String, Route>, filter: String, route: Option<Route>) {
     match route {
-        Some(route) => {
-            routes.insert(filter, route);
-        }
-        None => {
-            routes.remove(&filter);
-        }
-    }
+        Some(route) => routes.insert(filter, route),
+        None => routes.remove(&filter),
+    };
 }
 
 /// The filters that this node's clients subscribe to, and the routes announced for them.
@@ -239,24 +236,12 @@ impl Announcer {
 
     /// Adds a connected subscriber of a filter. `durable` says that its session is persistent.
     pub(crate) fn add_subscriber(&self, filter: &str, durable: bool) {
-        self.count(filter, |wanted| {
-            if durable {
-                wanted.durable += 1
-            } else {
-                wanted.transient += 1
-            }
-        });
+        self.count(filter, durable, |count| count + 1);
     }
 
     /// Removes a subscriber that `add_subscriber` added.
     pub(crate) fn remove_subscriber(&self, filter: &str, durable: bool) {
-        self.count(filter, |wanted| {
-            if durable {
-                wanted.durable = wanted.durable.saturating_sub(1)
-            } else {
-                wanted.transient = wanted.transient.saturating_sub(1)
-            }
-        });
+        self.count(filter, durable, |count| count.saturating_sub(1));
     }
 
     /// Removes the route of a filter without delay, unless it has subscribers.
@@ -270,11 +255,15 @@ impl Announcer {
         self.changed.notify_one();
     }
 
-    fn count(&self, filter: &str, change: impl FnOnce(&mut SubscriberCounts)) {
+    fn count(&self, filter: &str, durable: bool, change: impl FnOnce(u32) -> u32) {
         let mut state = self.state.lock();
         let before = state.wanted.get(filter).copied().unwrap_or_default();
         let mut after = before;
-        change(&mut after);
+        if durable {
+            after.durable = change(before.durable);
+        } else {
+            after.transient = change(before.transient);
+        }
         if after == SubscriberCounts::default() {
             state.wanted.remove(filter);
         } else {
@@ -365,13 +354,9 @@ impl Announcer {
         if !state.is_active {
             return;
         }
-        state.shares.push_back(RouteChange {
-            filter: filter.to_owned(),
-            destination: Some(Destination::Member(member)),
-            added,
-            qos_0_only: false,
-            version: version.0,
-        });
+        state
+            .shares
+            .push_back(share_route(filter, member, added, version));
         state.requested += 1;
         drop(state);
         self.changed.notify_one();
@@ -482,13 +467,8 @@ impl Announcer {
             std::mem::take(&mut state.keyed),
         );
         state.recheck_from = Some(Bound::Unbounded);
-        let all = state.members.iter().map(|((filter, _), member)| RouteChange {
-            filter: filter.clone(),
-            destination: Some(Destination::Member(member.clone())),
-            added: true,
-            qos_0_only: false,
-            version: 0,
-        });
+        let members = state.members.iter();
+        let all = members.map(|((filter, _), member)| share_route(filter, member.clone(), true, LogIndex(0)));
         let mut shares: VecDeque<RouteChange> = all.collect();
         shares.append(&mut state.shares);
         state.shares = shares;

@@ -79,13 +79,7 @@ impl Routes {
         *before = filters.iter().cloned().collect();
         if is_overdue {
             // The next pass tries again.
-            let _ = self
-                .announce_shard(Unannounced {
-                    shard,
-                    filters,
-                    version,
-                })
-                .await;
+            let _ = self.announce_shard(shard, filters, version).await;
         }
     }
 
@@ -138,16 +132,7 @@ impl Routes {
         });
         let removed = |filter: &String| shard_route(shard.into(), filter, false, LogIndex(version.0 + 1));
         let removals: Vec<RouteChange> = filters.iter().map(removed).collect();
-        if !removals.is_empty()
-            && self
-                .announce_shard(Unannounced {
-                    shard,
-                    filters,
-                    version,
-                })
-                .await
-                .is_ok()
-        {
+        if !removals.is_empty() && self.announce_shard(shard, filters, version).await.is_ok() {
             // A later pass tries again.
             let _ = self
                 .commit_routes(meta_command::Command::RemoveMovedRoutes, removals)
@@ -164,17 +149,8 @@ impl Routes {
                 .machine
                 .read_applied(|state, index| (index, state.unannounced_routes(usize::MAX)));
             for filters in unannounced.chunks(CHANGES_MAX) {
-                let shard = slot.id;
-                let filters = filters.to_vec();
-                if self
-                    .announce_shard(Unannounced {
-                        shard,
-                        filters,
-                        version,
-                    })
-                    .await
-                    .is_err()
-                {
+                let announced = self.announce_shard(slot.id, filters.to_vec(), version).await;
+                if announced.is_err() {
                     return false;
                 }
             }
@@ -234,7 +210,17 @@ impl Routes {
         self.barrier.wait(&self.meta, &self.local.links, index).await
     }
 
-    async fn announce_shard(&self, routes: Unannounced) -> Result<(), ProposeError> {
+    async fn announce_shard(
+        &self,
+        shard: ShardId,
+        filters: Vec<String>,
+        version: LogIndex,
+    ) -> Result<(), ProposeError> {
+        let routes = Unannounced {
+            shard,
+            filters,
+            version,
+        };
         let index = self.add_shard_routes(&routes).await?;
         within(CHANGE_TIMEOUT, self.wait_until_used(&routes.filters, index)).await?;
         self.mark_announced(routes);
@@ -265,21 +251,14 @@ impl Routes {
 
     /// Notes in a shard that all nodes use its routes, so that further subscribers need not
     /// announce them.
-    pub(super) fn mark_announced(
-        &self,
-        Unannounced {
-            shard,
-            filters,
-            version,
-        }: Unannounced,
-    ) {
-        if !filters.is_empty() {
+    pub(super) fn mark_announced(&self, routes: Unannounced) {
+        if !routes.filters.is_empty() {
             let announce = Command::Announce(Announce {
-                filters,
-                version: version.0,
+                filters: routes.filters,
+                version: routes.version.0,
             });
             self.shards
-                .propose_soon(shard, command(announce), ANNOUNCE_COMMAND_DELAY_MAX);
+                .propose_soon(routes.shard, command(announce), ANNOUNCE_COMMAND_DELAY_MAX);
         }
     }
 
@@ -381,7 +360,7 @@ pub(super) fn shard_route(shard: u32, filter: &str, added: bool, version: LogInd
     }
 }
 
-fn share_route(filter: &str, member: ShareMember, added: bool, version: LogIndex) -> RouteChange {
+pub(super) fn share_route(filter: &str, member: ShareMember, added: bool, version: LogIndex) -> RouteChange {
     RouteChange {
         filter: filter.to_owned(),
         destination: Some(Destination::Member(member)),
