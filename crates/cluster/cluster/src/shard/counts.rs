@@ -5,11 +5,13 @@
 //! its id together with its topic.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use cluster_proto::measure::Kind;
-use cluster_proto::{Amount, Counts, CountsOf, Measure, PartitionBacklog, ShardCounts, ShardId, Totals};
+use cluster_proto::{
+    Amount, Counts, CountsOf, Measure, PartitionBacklog, Publication, ShardCounts, ShardId, Totals,
+};
 use cluster_state::shard::TenantKey;
 use cluster_state::{Partition, ShardState};
 use mqtt_topic::TopicSpace;
@@ -138,13 +140,16 @@ impl Shards {
             (Kind::Retained, _, topic) if self.shard_of_topic(topic) != shard => (0, 0),
             (Kind::Retained, owner, topic) => {
                 let mut found = (0, 0);
-                machine.retained(topic, self.local.clock.now_ms(), &mut 1, &mut |known| {
+                let mut visit = |known: &Publication| {
                     // A tenant has all messages on its topics.
                     if owner.is_empty() || known.owner == owner || owner.starts_with("tenant:") {
                         let bytes = known.topic.len() + known.properties.len() + known.payload.len();
                         found = (1, bytes as u64);
                     }
-                });
+                    ControlFlow::Break(())
+                };
+                let now_ms = self.local.clock.now_ms();
+                machine.read(|state| state.retained_matching(topic, now_ms, &mut visit));
                 found
             }
         };

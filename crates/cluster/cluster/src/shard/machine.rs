@@ -335,27 +335,6 @@ impl Shard {
         })
     }
 
-    /// Visits matching retained messages, at most `left`, which is counted down.
-    pub(crate) fn retained(
-        &self,
-        filter: &str,
-        now_ms: u64,
-        left: &mut usize,
-        visit: &mut dyn FnMut(&Publication),
-    ) {
-        let memory = self.memory.lock();
-        memory
-            .state
-            .retained_matching(filter, now_ms, &mut |publication| {
-                if *left == 0 {
-                    return ControlFlow::Break(());
-                }
-                *left -= 1;
-                visit(publication);
-                ControlFlow::Continue(())
-            });
-    }
-
     /// Adds matching retained messages that sort at or after `from`, at most `limit`. Looks at no
     /// more than `TOPICS_PER_BATCH` topics. Returns the topic to continue from, if there may be
     /// more.
