@@ -1,6 +1,5 @@
 //! Configuration of a node's groups.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,17 +124,6 @@ pub struct PeerConfig {
     pub down_after: Duration,
     /// The replicas of a node that is down for this long move to other nodes.
     pub replace_after: Duration,
-}
-
-impl fmt::Debug for PeerConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerConfig")
-            .field("listen", &self.listen)
-            .field("advertise", &self.advertise)
-            .field("seeds", &self.seeds)
-            .field("expect", &self.expect)
-            .finish_non_exhaustive()
-    }
 }
 
 impl PeerConfig {

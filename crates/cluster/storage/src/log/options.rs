@@ -1,13 +1,12 @@
 //! Options of the Raft log.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::writer::Turn;
 use crate::DiskReserve;
 
 /// Options of the Raft log.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LogOptions {
     /// The size at which a log file is closed and a new one started.
     pub file_bytes: u64,
@@ -77,15 +76,6 @@ impl Writing {
     }
 }
 
-impl fmt::Debug for Writing {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Thread => "Thread",
-            Self::Turns(_) => "Turns",
-        })
-    }
-}
-
 /// Called once, with the reason, after a failed write or sync. The state of the disk is unknown
 /// then: a second sync may succeed without having written the data that the first one lost. The
 /// process therefore ends, and the restart reads what is really on the disk. In a simulation only
@@ -111,11 +101,5 @@ impl Default for OnFatal {
             eprintln!("the node's storage failed, stopping the process: {reason}");
             std::process::abort()
         })
-    }
-}
-
-impl fmt::Debug for OnFatal {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("OnFatal")
     }
 }
