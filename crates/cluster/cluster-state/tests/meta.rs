@@ -34,12 +34,8 @@ fn routes_lead_to_nodes_and_shards() {
     assert!(meta.effects.is_empty(), "repeated");
     assert_eq!(meta.destinations("a/b"), [node(1), Destination::Shard(3)]);
     meta.apply(node_route("a/+", 1, false));
-    assert_eq!(
-        meta.effects,
-        [MetaEffect::RoutesChanged {
-            generation: generation + 1
-        }]
-    );
+    assert_eq!(meta.effects, [MetaEffect::RoutesChanged]);
+    assert_eq!(meta.state.routes_generation(), generation + 1);
     assert_eq!(meta.destinations("a/b"), [Destination::Shard(3)]);
 }
 
@@ -129,10 +125,7 @@ fn a_node_that_is_down_has_no_routes_and_needs_a_new_incarnation() {
     meta.apply(node_route("a", 1, true));
     meta.apply(shard_route("a", 3, true, 1));
     assert!(meta.apply(down(1, 1)));
-    assert!(meta.effects.contains(&MetaEffect::MemberDown {
-        node: 1,
-        incarnation: 1
-    }));
+    assert!(meta.effects.contains(&MetaEffect::MemberDown));
     assert!(meta.state.member(1).is_some_and(|member| member.down));
     assert_eq!(meta.destinations("a"), [Destination::Shard(3)]);
     assert!(meta.apply(down(1, 1)) && meta.effects.is_empty(), "repeated");
@@ -251,7 +244,7 @@ fn retiring_a_node_removes_its_replicas_but_never_the_last_one() {
     assert!(!meta.apply(retire(2)), "shard 4 would have no replica");
     meta.place(4, &[3]);
     assert!(meta.apply(retire(2)));
-    assert!(meta.effects.contains(&MetaEffect::ShardPlaced { shard: 3 }));
+    assert!(meta.effects.contains(&MetaEffect::ShardPlaced));
     assert_eq!(
         (meta.state.replicas(3), meta.state.replicas(4)),
         (&[1][..], &[3][..])
@@ -263,7 +256,7 @@ fn a_leaving_node_is_still_leaving_after_a_restart() {
     let mut meta = Meta::new();
     assert!(!meta.apply(leave(9)));
     assert!(meta.apply(leave(1)));
-    assert_eq!(meta.effects, [MetaEffect::MemberLeaving { node: 1 }]);
+    assert_eq!(meta.effects, [MetaEffect::MemberLeaving]);
     assert!(meta.apply(leave(1)) && meta.effects.is_empty(), "repeated");
     let again = Member {
         address: "elsewhere:1".into(),
@@ -296,12 +289,9 @@ fn a_node_with_an_empty_disk_replaces_the_lost_node_of_its_name() {
     assert_eq!(
         meta.effects,
         [
-            MetaEffect::ShardPlaced { shard: 3 },
-            MetaEffect::MemberRetired { node: 2 },
-            MetaEffect::MemberJoined {
-                node: 9,
-                incarnation: 1
-            },
+            MetaEffect::ShardPlaced,
+            MetaEffect::MemberRetired,
+            MetaEffect::MemberJoined,
         ]
     );
     meta.restart();

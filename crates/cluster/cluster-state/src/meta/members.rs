@@ -53,7 +53,7 @@ impl MetaState {
         }
         self.members.insert(node, member);
         self.dirty.members.insert(node);
-        effects.push(MetaEffect::MemberJoined { node, incarnation });
+        effects.push(MetaEffect::MemberJoined);
         Ok(())
     }
 
@@ -89,10 +89,10 @@ impl MetaState {
             return Ok(());
         }
         member.down = true;
-        let (node, incarnation) = (member.node, member.incarnation);
+        let node = member.node;
         self.dirty.members.insert(node);
         self.forget_connections(node, effects);
-        effects.push(MetaEffect::MemberDown { node, incarnation });
+        effects.push(MetaEffect::MemberDown);
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl MetaState {
         if !member.leaving {
             member.leaving = true;
             self.dirty.members.insert(node);
-            effects.push(MetaEffect::MemberLeaving { node });
+            effects.push(MetaEffect::MemberLeaving);
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl MetaState {
         for (shard, nodes) in &mut self.placement {
             *nodes = vec![command.node];
             self.dirty.shards.insert(*shard);
-            effects.push(MetaEffect::ShardPlaced { shard: *shard });
+            effects.push(MetaEffect::ShardPlaced);
         }
         self.agree_on_tenants(effects);
         Ok(())
@@ -158,7 +158,7 @@ impl MetaState {
         self.forget_connections(node, effects);
         self.dirty.members.insert(node);
         self.dirty.cluster = true;
-        effects.push(MetaEffect::MemberRetired { node });
+        effects.push(MetaEffect::MemberRetired);
     }
 
     /// Removes a node from the placement of all shards, or replaces it with another one.
@@ -172,7 +172,7 @@ impl MetaState {
                 None => drop(nodes.remove(place)),
             }
             self.dirty.shards.insert(*shard);
-            effects.push(MetaEffect::ShardPlaced { shard: *shard });
+            effects.push(MetaEffect::ShardPlaced);
         }
     }
 

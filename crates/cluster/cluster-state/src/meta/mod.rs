@@ -44,39 +44,17 @@ use shares::Shares;
 #[derive(Clone, PartialEq, Debug)]
 pub enum MetaEffect {
     /// A node joined, or restarted.
-    MemberJoined {
-        /// The node.
-        node: u64,
-        /// The new incarnation.
-        incarnation: u64,
-    },
+    MemberJoined,
     /// An incarnation of a node was declared down.
-    MemberDown {
-        /// The node.
-        node: u64,
-        /// The incarnation that is down.
-        incarnation: u64,
-    },
+    MemberDown,
     /// A node starts to leave: its replicas move to other nodes.
-    MemberLeaving {
-        /// The node.
-        node: u64,
-    },
+    MemberLeaving,
     /// A node was removed permanently.
-    MemberRetired {
-        /// The node.
-        node: u64,
-    },
+    MemberRetired,
     /// The placement of a shard changed.
-    ShardPlaced {
-        /// The shard.
-        shard: u16,
-    },
+    ShardPlaced,
     /// The destinations of some topics changed.
-    RoutesChanged {
-        /// The new `MetaState::routes_generation`.
-        generation: u64,
-    },
+    RoutesChanged,
     /// Rules, bans or the tenant settings changed, or users in a way that concerns all clients.
     AccessChanged,
     /// These users were added, changed or removed.
@@ -177,9 +155,7 @@ impl MetaState {
         };
         if self.routes.generation() != generation {
             self.dirty.cluster = true;
-            effects.push(MetaEffect::RoutesChanged {
-                generation: self.routes.generation(),
-            });
+            effects.push(MetaEffect::RoutesChanged);
         }
         match result {
             Ok(()) => MetaResponse {
@@ -252,7 +228,7 @@ impl MetaState {
         self.initial.entry(shard).or_insert_with(|| command.nodes.clone());
         self.placement.insert(shard, command.nodes);
         self.dirty.shards.insert(shard);
-        effects.push(MetaEffect::ShardPlaced { shard });
+        effects.push(MetaEffect::ShardPlaced);
         Ok(())
     }
 

@@ -247,9 +247,7 @@ impl Meta {
         let mut changed = false;
         for effect in effects {
             match effect {
-                MetaEffect::RoutesChanged { .. } => {
-                    self.route_changes.note_all();
-                }
+                MetaEffect::RoutesChanged => self.route_changes.note_all(),
                 MetaEffect::StreamsChanged => self.notify_streams_changed(),
                 MetaEffect::AccessChanged => self.notify_access_changed(),
                 MetaEffect::UsersChanged(names) => {
@@ -261,11 +259,11 @@ impl Meta {
                     member,
                     added,
                 } => self.observer.share_member(&filter, &member, added),
-                MetaEffect::MemberJoined { .. }
-                | MetaEffect::MemberDown { .. }
-                | MetaEffect::MemberLeaving { .. }
-                | MetaEffect::MemberRetired { .. }
-                | MetaEffect::ShardPlaced { .. } => changed = true,
+                MetaEffect::MemberJoined
+                | MetaEffect::MemberDown
+                | MetaEffect::MemberLeaving
+                | MetaEffect::MemberRetired
+                | MetaEffect::ShardPlaced => changed = true,
             }
         }
         if changed {
