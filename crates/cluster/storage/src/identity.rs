@@ -150,7 +150,22 @@ impl DataDir {
 
     /// The identity. `None`: the node was never started.
     pub fn identity(&self) -> Result<Option<Identity>, StorageError> {
-        self.read(&self.path.join("IDENTITY"))
+        let Some(text) = self.read_text("IDENTITY")? else {
+            return Ok(None);
+        };
+        let damaged = |detail| StorageError::Identity {
+            path: self.path.join("IDENTITY"),
+            detail,
+        };
+        let found = layout_of(&text).map_err(damaged)?;
+        if !(FIRST_LAYOUT..=LAYOUT).contains(&found) {
+            return Err(StorageError::Layout {
+                path: self.path.clone(),
+                found,
+                ours: LAYOUT,
+            });
+        }
+        Identity::parse(&text).map(Some).map_err(damaged)
     }
 
     /// Assigns the node to a new cluster of its own. The change is durable when this returns.
@@ -176,7 +191,7 @@ impl DataDir {
     ) -> Result<Identity, StorageError> {
         let _changing = self.changing.lock();
         let path = self.path.join("IDENTITY");
-        let before = self.read(&path)?;
+        let before = self.identity()?;
         let mut identity = match (before.clone(), shards_if_new) {
             (Some(identity), _) => identity,
             (None, Some(shards)) => Identity::draw(shards, &self.files),
@@ -187,28 +202,6 @@ impl DataDir {
             self.files.replace(&path, identity.to_text().as_bytes())?;
         }
         Ok(identity)
-    }
-
-    fn read(&self, path: &Path) -> Result<Option<Identity>, StorageError> {
-        let text = match self.files.read(path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed(path)(error)),
-        };
-        let damaged = |detail| StorageError::Identity {
-            path: path.to_path_buf(),
-            detail,
-        };
-        let text = String::from_utf8_lossy(&text);
-        let found = layout_of(&text).map_err(damaged)?;
-        if !(FIRST_LAYOUT..=LAYOUT).contains(&found) {
-            return Err(StorageError::Layout {
-                path: self.path.clone(),
-                found,
-                ours: LAYOUT,
-            });
-        }
-        Identity::parse(&text).map(Some).map_err(damaged)
     }
 }
 
