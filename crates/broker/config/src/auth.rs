@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use access::jwt::{ANY_AUDIENCE, Algorithm};
-use access::{ClientIdRule, NameSource};
+use access::jwt::ANY_AUDIENCE;
 
 use super::auth_http::check_url;
 use super::section::{Problem, Section};
@@ -229,48 +228,6 @@ impl Access {
         if self.rules.is_some() && self.mosquitto_acl.is_some() {
             let message = "`rules` is set as well: remove one of the two";
             problems.push(Problem::new(format!("{path}.mosquitto_acl"), message));
-        }
-    }
-}
-
-impl From<CertificateName> for NameSource {
-    fn from(name: CertificateName) -> Self {
-        match name {
-            CertificateName::CommonName => Self::CommonName,
-            CertificateName::Dns => Self::Dns,
-            CertificateName::Email => Self::Email,
-            CertificateName::Uri => Self::Uri,
-            CertificateName::Fingerprint => Self::Fingerprint,
-        }
-    }
-}
-
-impl From<ClientIds> for ClientIdRule {
-    fn from(ids: ClientIds) -> Self {
-        match ids {
-            // The session's shard checks the user.
-            ClientIds::Any | ClientIds::FirstUser => Self::Any,
-            ClientIds::User => Self::User,
-            ClientIds::UserPrefix => Self::UserPrefix,
-        }
-    }
-}
-
-impl From<JwtAlgorithm> for Algorithm {
-    fn from(algorithm: JwtAlgorithm) -> Self {
-        match algorithm {
-            JwtAlgorithm::Hs256 => Self::Hs256,
-            JwtAlgorithm::Hs384 => Self::Hs384,
-            JwtAlgorithm::Hs512 => Self::Hs512,
-            JwtAlgorithm::Rs256 => Self::Rs256,
-            JwtAlgorithm::Rs384 => Self::Rs384,
-            JwtAlgorithm::Rs512 => Self::Rs512,
-            JwtAlgorithm::Ps256 => Self::Ps256,
-            JwtAlgorithm::Ps384 => Self::Ps384,
-            JwtAlgorithm::Ps512 => Self::Ps512,
-            JwtAlgorithm::Es256 => Self::Es256,
-            JwtAlgorithm::Es384 => Self::Es384,
-            JwtAlgorithm::EdDsa => Self::EdDsa,
         }
     }
 }

@@ -166,22 +166,6 @@ choice! {
 }
 
 choice! {
-    /// Name in a certificate.
-    pub enum CertificateName {
-        /// The common name of the subject.
-        CommonName = "common-name",
-        /// The only subject alternative name of type DNS.
-        Dns = "dns",
-        /// The only subject alternative name of type e-mail.
-        Email = "email",
-        /// The only subject alternative name of type URI.
-        Uri = "uri",
-        /// SHA-256 fingerprint of the certificate in lower-case hexadecimal digits.
-        Fingerprint = "fingerprint",
-    }
-}
-
-choice! {
     /// Whether clients of a listener with `client_ca` have to present a certificate.
     pub enum ClientCertificate {
         /// The TLS handshake fails without a certificate.
@@ -192,21 +176,6 @@ choice! {
         /// The TLS handshake fails without a certificate. It belongs to a load balancer, and never
         /// identifies a client.
         Proxy = "proxy",
-    }
-}
-
-choice! {
-    /// Client ids that a user may use.
-    pub enum ClientIds {
-        /// Any client id.
-        Any = "any",
-        /// Any client id that has no session of another user.
-        FirstUser = "first-user",
-        /// Only the user name.
-        User = "user",
-        /// The user name, optionally followed by `-`, `:` or `.` and more text. If the client id
-        /// also begins with a longer known user name, it belongs to that user.
-        UserPrefix = "user-prefix",
     }
 }
 
@@ -238,36 +207,6 @@ choice! {
         Refuse = "refuse",
         /// The client is accepted without its will.
         Drop = "drop",
-    }
-}
-
-choice! {
-    /// Signature algorithm of a JSON Web Token.
-    pub enum JwtAlgorithm {
-        /// HMAC with SHA-256.
-        Hs256 = "HS256",
-        /// HMAC with SHA-384.
-        Hs384 = "HS384",
-        /// HMAC with SHA-512.
-        Hs512 = "HS512",
-        /// RSA (PKCS #1 version 1.5) with SHA-256.
-        Rs256 = "RS256",
-        /// RSA (PKCS #1 version 1.5) with SHA-384.
-        Rs384 = "RS384",
-        /// RSA (PKCS #1 version 1.5) with SHA-512.
-        Rs512 = "RS512",
-        /// RSA-PSS with SHA-256.
-        Ps256 = "PS256",
-        /// RSA-PSS with SHA-384.
-        Ps384 = "PS384",
-        /// RSA-PSS with SHA-512.
-        Ps512 = "PS512",
-        /// ECDSA on P-256 with SHA-256.
-        Es256 = "ES256",
-        /// ECDSA on P-384 with SHA-384.
-        Es384 = "ES384",
-        /// Ed25519.
-        EdDsa = "EdDSA",
     }
 }
 
@@ -337,33 +276,6 @@ choice! {
         V5 = "5.0",
         /// MQTT 3.1.1.
         V3_1_1 = "3.1.1",
-    }
-}
-
-choice! {
-    /// The broker that a login service was written for.
-    pub enum ServicePreset {
-        /// Flotilla.
-        Flotilla = "flotilla",
-        /// The plugin `emqx_auth_http` of EMQX 4.
-        Emqx4 = "emqx4",
-        /// HTTP authentication and authorization of EMQX 5.
-        Emqx5 = "emqx5",
-        /// The webhooks of VerneMQ.
-        Vernemq = "vernemq",
-        /// The HTTP back end of mosquitto-go-auth, with the response mode `status`.
-        GoAuth = "go-auth",
-        /// The same with the response mode `json`.
-        GoAuthJson = "go-auth-json",
-        /// The same with the response mode `text`.
-        GoAuthText = "go-auth-text",
-    }
-}
-
-impl ServicePreset {
-    /// Whether the service was written for mosquitto-go-auth, in any response mode.
-    pub const fn is_go_auth(self) -> bool {
-        matches!(self, Self::GoAuth | Self::GoAuthJson | Self::GoAuthText)
     }
 }
 
@@ -438,19 +350,5 @@ choice! {
         ScramSha256 = "scram-sha-256",
         /// SCRAM with SHA-512.
         ScramSha512 = "scram-sha-512",
-    }
-}
-
-impl From<ServicePreset> for access::http_auth::Dialect {
-    fn from(preset: ServicePreset) -> Self {
-        match preset {
-            ServicePreset::Flotilla => Self::Flotilla,
-            ServicePreset::Emqx4 => Self::Emqx4,
-            ServicePreset::Emqx5 => Self::Emqx5,
-            ServicePreset::Vernemq => Self::Vernemq,
-            ServicePreset::GoAuth => Self::GoAuth,
-            ServicePreset::GoAuthJson => Self::GoAuthJson,
-            ServicePreset::GoAuthText => Self::GoAuthText,
-        }
     }
 }

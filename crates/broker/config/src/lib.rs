@@ -29,14 +29,15 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use ::access::{Cidr, CidrError};
+pub use ::access::{CertificateName, Cidr, CidrError, ClientIds};
+pub use ::access::{http_auth::ServicePreset, jwt::Algorithm as JwtAlgorithm};
 pub use auth::{Access, Auth};
 pub use auth_http::AuthHttp;
 pub use choices::{
-    AckLevel, AuthMethod, BodyFormat, BridgeVersion, CertificateName, ClientCertificate, ClientIds,
-    Compression, ControlCharacters, DeniedWill, DenyAction, IntegrationKind, JwtAlgorithm, LogFormat,
-    OnConflict, OrderBy, Protocol, ProxyProtocol, SaslMechanism, ServiceMethod, ServicePreset,
-    SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions, WithoutTenant,
+    AckLevel, AuthMethod, BodyFormat, BridgeVersion, ClientCertificate, Compression, ControlCharacters,
+    DeniedWill, DenyAction, IntegrationKind, LogFormat, OnConflict, OrderBy, Protocol, ProxyProtocol,
+    SaslMechanism, ServiceMethod, SharedStrategy, StreamKey, TenantSource, WhenFull, WideSubscriptions,
+    WithoutTenant,
 };
 pub use cluster::{Cluster, ClusterTls, DOWN_MARGIN, PEER_PORT};
 pub use integrations::Integration;

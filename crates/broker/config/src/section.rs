@@ -6,8 +6,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use strum::VariantNames;
+
 use super::key::{Form, Key, Mark};
 use super::{AuthHttp, ByteSize, Cidr, ClientKind, ClusterTls, Rate, TenantQuotas, TimeSpan, Token};
+use super::{CertificateName, ClientIds, JwtAlgorithm, ServicePreset};
 
 /// A mistake in a configuration, with the key that has it.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
@@ -91,6 +94,10 @@ value!(SocketAddr => Form::Address, |address| Some(quoted(address)));
 value!(TimeSpan => Form::Duration, |span| Some(quoted(span)));
 value!(ByteSize => Form::Size, |size| Some(quoted(size)));
 value!(Cidr => Form::AddressBlock, |block| Some(quoted(block)));
+value!(
+    CertificateName, ClientIds, JwtAlgorithm, ServicePreset => Form::Words(Self::VARIANTS),
+    |word| Some(quoted(word))
+);
 value!(BTreeMap<String, TenantQuotas> => Form::Quotas, |all| all.is_empty().then(|| "{}".to_owned()));
 value!(BTreeMap<String, ClientKind> => Form::Kinds, |all| all.is_empty().then(|| "{}".to_owned()));
 value!(Token => Form::Text, |_secret| None);

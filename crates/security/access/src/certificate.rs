@@ -1,6 +1,8 @@
 //! Names in a client's certificate. TLS has verified the certificate before.
 
 use aws_lc_rs::digest;
+use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, VariantNames};
 use x509_parser::asn1_rs::Tag;
 use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
 
@@ -23,8 +25,10 @@ pub struct Certificate {
 }
 
 /// The part of a certificate that is used as user name or client id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NameSource {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display, EnumString, VariantNames)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum CertificateName {
     /// The common name of the subject.
     CommonName,
     /// The subject alternative name of type DNS.
@@ -73,7 +77,7 @@ impl Certificate {
     }
 
     /// The name from this source. Returns `None` if there is none, or if it is ambiguous.
-    pub fn name(&self, source: NameSource) -> Option<&str> {
+    pub fn name(&self, source: CertificateName) -> Option<&str> {
         self.unique_name(source).ok().flatten()
     }
 
@@ -90,13 +94,13 @@ impl Certificate {
     ///
     /// # Errors
     /// There is more than one name, or the name is empty or has control characters.
-    pub fn unique_name(&self, source: NameSource) -> Result<Option<&str>, AmbiguousName> {
+    pub fn unique_name(&self, source: CertificateName) -> Result<Option<&str>, AmbiguousName> {
         let names = match source {
-            NameSource::CommonName => self.common_names.as_slice(),
-            NameSource::Dns => &self.dns_names,
-            NameSource::Email => &self.emails,
-            NameSource::Uri => &self.uris,
-            NameSource::Fingerprint => self.fingerprint.as_slice(),
+            CertificateName::CommonName => self.common_names.as_slice(),
+            CertificateName::Dns => &self.dns_names,
+            CertificateName::Email => &self.emails,
+            CertificateName::Uri => &self.uris,
+            CertificateName::Fingerprint => self.fingerprint.as_slice(),
         };
         match names {
             [] => Ok(None),
@@ -145,33 +149,36 @@ mod tests {
     fn each_source_gives_its_name_unless_it_is_ambiguous() {
         let certificate = Certificate::parse(&device_7()).unwrap();
         for (source, name) in [
-            (NameSource::CommonName, Some("device-7")),
-            (NameSource::Dns, Some("device-7.example")),
-            (NameSource::Uri, Some("urn:device:7")),
-            (NameSource::Email, None),
+            (CertificateName::CommonName, Some("device-7")),
+            (CertificateName::Dns, Some("device-7.example")),
+            (CertificateName::Uri, Some("urn:device:7")),
+            (CertificateName::Email, None),
             (
-                NameSource::Fingerprint,
+                CertificateName::Fingerprint,
                 Some("e1ca4f28d57b7fc86d7c9cff49809adcd5f1f50f8fc0613a4514bfd87a7f0d91"),
             ),
         ] {
             assert_eq!(certificate.name(source), name, "{source:?}");
         }
         assert_eq!(certificate.emails.len(), 2);
-        assert_eq!(certificate.unique_name(NameSource::Email), Err(AmbiguousName));
+        assert_eq!(
+            certificate.unique_name(CertificateName::Email),
+            Err(AmbiguousName)
+        );
         let bare = Certificate::from_proxy("device-7");
-        assert_eq!(bare.unique_name(NameSource::Email), Ok(None));
-        assert_eq!(bare.unique_name(NameSource::Fingerprint), Ok(None));
+        assert_eq!(bare.unique_name(CertificateName::Email), Ok(None));
+        assert_eq!(bare.unique_name(CertificateName::Fingerprint), Ok(None));
     }
 
     #[test]
     fn names_with_control_characters_are_refused() {
         let mut certificate = Certificate::from_proxy("admin\0.evil");
-        assert_eq!(certificate.name(NameSource::CommonName), None);
+        assert_eq!(certificate.name(CertificateName::CommonName), None);
         certificate.common_names = vec![String::new()];
-        assert_eq!(certificate.name(NameSource::CommonName), None);
+        assert_eq!(certificate.name(CertificateName::CommonName), None);
         certificate.common_names = vec!["a".to_owned(), "b".to_owned()];
         assert_eq!(
-            certificate.unique_name(NameSource::CommonName),
+            certificate.unique_name(CertificateName::CommonName),
             Err(AmbiguousName)
         );
     }

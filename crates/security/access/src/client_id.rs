@@ -1,11 +1,16 @@
 //! Binds client ids to user names, so that a client cannot take over another user's session.
 
+use serde::{Deserialize, Serialize};
+
 /// The client ids that a user may have.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum ClientIdRule {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::VariantNames)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum ClientIds {
     /// Any client id.
-    #[default]
     Any,
+    /// Any client id that has no session of another user. The session's shard checks that.
+    FirstUser,
     /// Only the user name.
     User,
     /// The user name, optionally followed by `-`, `:` or `.` and more. If the client id also begins
@@ -16,12 +21,12 @@ pub enum ClientIdRule {
 /// Separators behind the user name in a client id.
 const SEPARATORS: [char; 3] = ['-', ':', '.'];
 
-impl ClientIdRule {
+impl ClientIds {
     /// Whether a user may have this client id. `is_known` tells whether a user name exists.
-    /// Anonymous clients may only have one under [`ClientIdRule::Any`].
+    /// Anonymous clients may only have one under [`ClientIds::Any`] and [`ClientIds::FirstUser`].
     pub fn permits(self, user: Option<&str>, client_id: &str, is_known: impl Fn(&str) -> bool) -> bool {
         match (self, user) {
-            (Self::Any, _) => true,
+            (Self::Any | Self::FirstUser, _) => true,
             (_, None) => false,
             (Self::User, Some(user)) => user == client_id,
             (Self::UserPrefix, Some(user)) => {
@@ -49,18 +54,19 @@ mod tests {
     #[test]
     fn a_client_id_belongs_to_the_user_whose_name_it_begins_with() {
         for (rule, user, client_id, expected) in [
-            (ClientIdRule::Any, None, "x", true),
-            (ClientIdRule::User, Some("anna"), "anna", true),
-            (ClientIdRule::User, Some("anna"), "anna-1", false),
-            (ClientIdRule::User, None, "anna", false),
-            (ClientIdRule::UserPrefix, Some("anna"), "anna", true),
-            (ClientIdRule::UserPrefix, Some("anna"), "anna-1", true),
-            (ClientIdRule::UserPrefix, Some("anna"), "annabel", false),
-            (ClientIdRule::UserPrefix, Some("anna"), "bob-1", false),
-            (ClientIdRule::UserPrefix, Some("a.b"), "a.b:1", true),
-            (ClientIdRule::UserPrefix, Some(""), "-1", false),
-            (ClientIdRule::UserPrefix, Some(""), "", false),
-            (ClientIdRule::UserPrefix, None, "", false),
+            (ClientIds::Any, None, "x", true),
+            (ClientIds::FirstUser, None, "x", true),
+            (ClientIds::User, Some("anna"), "anna", true),
+            (ClientIds::User, Some("anna"), "anna-1", false),
+            (ClientIds::User, None, "anna", false),
+            (ClientIds::UserPrefix, Some("anna"), "anna", true),
+            (ClientIds::UserPrefix, Some("anna"), "anna-1", true),
+            (ClientIds::UserPrefix, Some("anna"), "annabel", false),
+            (ClientIds::UserPrefix, Some("anna"), "bob-1", false),
+            (ClientIds::UserPrefix, Some("a.b"), "a.b:1", true),
+            (ClientIds::UserPrefix, Some(""), "-1", false),
+            (ClientIds::UserPrefix, Some(""), "", false),
+            (ClientIds::UserPrefix, None, "", false),
         ] {
             assert_eq!(
                 rule.permits(user, client_id, |_| false),
@@ -86,8 +92,7 @@ mod tests {
             ("dev-7:x", "dev-7:x-y", true),
             ("dev", "device", false),
         ] {
-            let permits =
-                ClientIdRule::UserPrefix.permits(Some(user), client_id, |name| users.contains(&name));
+            let permits = ClientIds::UserPrefix.permits(Some(user), client_id, |name| users.contains(&name));
             assert_eq!(permits, expected, "{user} {client_id}");
         }
     }

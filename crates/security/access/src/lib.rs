@@ -16,9 +16,9 @@ pub mod rules;
 pub mod scram;
 pub mod secret_text;
 
-pub use certificate::{Certificate, NameSource, common_names};
+pub use certificate::{Certificate, CertificateName, common_names};
 pub use cidr::{Cidr, CidrError};
-pub use client_id::ClientIdRule;
+pub use client_id::ClientIds;
 pub use principal::Principal;
 pub use recent::RecentMap;
 

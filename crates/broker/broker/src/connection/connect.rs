@@ -282,7 +282,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let limits = &self.live.session;
         let certificate = self.origin.certificate.as_deref();
         let source = self.node.config.certificate_client_id(&self.origin.listener);
-        let by_certificate = source.and_then(|source| certificate?.name(source.into()));
+        let by_certificate = source.and_then(|source| certificate?.name(source));
         // A name from the certificate that is too long cannot be the client id. The client gets a
         // random one instead, and the login refuses it because it does not match the certificate.
         let by_certificate = by_certificate.filter(|name| name.len() <= limits.client_id_bytes_max);

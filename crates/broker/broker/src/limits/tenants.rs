@@ -8,12 +8,12 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-use access::{NameSource, Principal};
+use access::Principal;
 use arc_swap::{ArcSwap, Guard};
 use bytestring::ByteString;
 use cluster::proto::{Amount, BanKind, TenantSettings};
 use cluster::{Clock, Cluster, TenantKey};
-use config::{self, CertificateName, Section, TenantSource, WithoutTenant};
+use config::{self, Section, TenantSource, WithoutTenant};
 use hash_maps::HashMap;
 use mqtt_codec::{Limit, Publication, ReasonCode};
 use mqtt_session::ProtocolError;
@@ -325,8 +325,7 @@ impl Tenants {
         let sources = agreed.from.iter().map(|word| TenantSource::from_word(word));
         self.config.store(Arc::new(config::Tenants {
             from: sources.flatten().collect(),
-            certificate_name: CertificateName::from_word(&agreed.certificate_name)
-                .unwrap_or(own.certificate_name),
+            certificate_name: agreed.certificate_name.parse().unwrap_or(own.certificate_name),
             claim: agreed.claim.clone(),
             user_separator: agreed.user_separator.clone(),
             without,
@@ -498,7 +497,7 @@ fn name_by(
     match source {
         TenantSource::Certificate => {
             let certificate = principal.certificate.as_ref()?;
-            let name = certificate.unique_name(NameSource::from(config.certificate_name));
+            let name = certificate.unique_name(config.certificate_name);
             match name.transpose()? {
                 Ok(name) => Some(Ok(name.to_owned())),
                 Err(_) => Some(Err("the certificate has no unique tenant name")),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use access::password::PasswordHash;
 use access::rules::Permissions;
-use access::{ClientIdRule, Principal};
+use access::{ClientIds, Principal};
 use cluster_proto::meta_command::Command;
 use cluster_proto::{BanKind, MetaCommand, RulesChange, UserChange};
 use cluster_state::{ApplyContext, MetaState};
@@ -228,9 +228,9 @@ impl World {
     fn abilities(&self) -> BTreeSet<([&'static str; 5], u64)> {
         let (access, mut all) = (self.state.access(), BTreeSet::new());
         let ids = if self.around.has_prefix_ids {
-            ClientIdRule::UserPrefix
+            ClientIds::UserPrefix
         } else {
-            ClientIdRule::Any
+            ClientIds::Any
         };
         let is_known = |name: &str| self.around.file_knows(name) || access.users().get(name).is_some();
         for (user, client) in USERS

@@ -2,14 +2,17 @@
 //! answer that cannot be followed never allows anything.
 
 use percent_encoding::percent_decode;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{Allowed, AuthResponse, Received, ResponseError, json_members};
 use crate::jwt::claims::{flatten, words};
 
 /// The broker that a service was written for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::Display, strum::VariantNames)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum ServicePreset {
     /// A JSON object with a `result`.
     Flotilla,
     /// The status decides.
@@ -26,7 +29,12 @@ pub enum Dialect {
     GoAuthText,
 }
 
-impl Dialect {
+impl ServicePreset {
+    /// Whether the service was written for mosquitto-go-auth, in any response mode.
+    pub const fn is_go_auth(self) -> bool {
+        matches!(self, Self::GoAuth | Self::GoAuthJson | Self::GoAuthText)
+    }
+
     /// Interprets a response. `asked` has the values of the request under VerneMQ's names, since a
     /// modifier that repeats one of them changes nothing.
     pub fn read(
@@ -199,10 +207,10 @@ fn is_same_subscription(entry: &Value, asked: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Dialect::{Emqx4, Emqx5, Flotilla, GoAuth, GoAuthJson, GoAuthText, Vernemq};
+    use super::ServicePreset::{Emqx4, Emqx5, Flotilla, GoAuth, GoAuthJson, GoAuthText, Vernemq};
     use super::*;
 
-    fn read(dialect: Dialect, status: u16, body: &str) -> &'static str {
+    fn read(dialect: ServicePreset, status: u16, body: &str) -> &'static str {
         let asked = serde_json::json!({"topic": "a", "qos": 1, "mountpoint": ""});
         match dialect.read(
             status,

@@ -17,7 +17,7 @@ use crate::jwt::claims::{flatten, words};
 pub use breaker::CircuitBreaker;
 pub use cache::{Key, ResponseCache};
 pub use denials::{DOUBT_MS, DenialAge, StoredDenials};
-pub use dialect::Dialect;
+pub use dialect::ServicePreset;
 
 /// Maximum length of a response in bytes.
 pub const RESPONSE_BYTES_MAX: usize = 64 << 10;

@@ -12,7 +12,9 @@ mod secret_file;
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use strum::{Display, IntoStaticStr, VariantNames};
 
 use crate::base64::decode_url;
 
@@ -25,9 +27,9 @@ pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 pub const ANY_AUDIENCE: &str = "*";
 
 /// Signature algorithms. The algorithm `none` is not supported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, strum::IntoStaticStr)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display, IntoStaticStr, VariantNames)]
+#[serde(rename_all = "UPPERCASE")]
 #[strum(serialize_all = "UPPERCASE")]
-#[display("{}", self.as_str())]
 pub enum Algorithm {
     /// HMAC with SHA-256.
     Hs256,
@@ -52,6 +54,7 @@ pub enum Algorithm {
     /// ECDSA on P-384 with SHA-384.
     Es384,
     /// Ed25519.
+    #[serde(rename = "EdDSA")]
     #[strum(serialize = "EdDSA")]
     EdDsa,
 }

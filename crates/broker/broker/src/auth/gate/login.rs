@@ -158,7 +158,7 @@ impl GateState {
         let Some(certificate) = &login.certificate else {
             return Decision::NotApplicable;
         };
-        match certificate.name(self.auth.certificate_user.into()) {
+        match certificate.name(self.auth.certificate_user) {
             Some(name) => Decision::allow(AcceptedLogin::new(
                 login.principal(Some(name.to_owned())),
                 LoginMethod::Certificate,

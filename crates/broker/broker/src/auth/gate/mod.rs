@@ -34,7 +34,7 @@ use std::time::Duration;
 use access::backoff::BackoffPolicy;
 use access::password::PasswordFile;
 use access::rules::{Permissions, Rules};
-use access::{ClientIdRule, Principal, scram};
+use access::{Principal, scram};
 use arc_swap::ArcSwap;
 use cluster::proto::words;
 use cluster::{Clock, Cluster};
@@ -447,14 +447,14 @@ impl GateState {
     /// Checks that the client id matches the certificate or is allowed for the user.
     fn check_client_id(&self, accepted: &AcceptedLogin) -> Result<(), Refusal> {
         let principal = &accepted.principal;
-        let rule = ClientIdRule::from(self.auth.client_ids);
+        let rule = self.auth.client_ids;
         let is_known = |name: &str| self.is_user(name);
         let is_permitted = match self
             .auth
             .certificate_client_id
             .zip(principal.certificate.as_deref())
         {
-            Some((source, certificate)) => certificate.name(source.into()) == Some(&principal.client_id),
+            Some((source, certificate)) => certificate.name(source) == Some(&principal.client_id),
             None => rule.permits(principal.user.as_deref(), &principal.client_id, is_known),
         };
         if is_permitted {

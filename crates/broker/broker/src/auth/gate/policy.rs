@@ -113,7 +113,7 @@ pub(super) fn tokens(auth: &Auth) -> Result<Tokens, String> {
             })?;
     }
     let policy = jwt::TokenPolicy {
-        algorithms: auth.jwt_algorithms.iter().map(|name| (*name).into()).collect(),
+        algorithms: auth.jwt_algorithms.clone(),
         leeway_seconds: auth.jwt_leeway.get().as_secs(),
         issuer: auth.jwt_issuer.clone(),
         audience: auth.jwt_audience.clone(),

@@ -9,11 +9,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use access::http_auth::{AuthResponse, CircuitBreaker, Dialect, Key, Received, ResponseCache, ResponseError};
+use access::http_auth::{AuthResponse, CircuitBreaker, Key, Received, ResponseCache, ResponseError};
 use admission::{CONNECT_WAIT, Priority, Queue};
 use bytes::Bytes;
 use cluster::Clock;
-use config::{AuthHttp, Config, Protocol};
+use config::{AuthHttp, Config, Protocol, ServicePreset};
 use hyper::header::CACHE_CONTROL;
 use hyper::{Request, StatusCode};
 use metrics::Counter;
@@ -226,23 +226,23 @@ impl Service {
             client.reset_pool();
         }
         let response = response.map_err(|_| ServiceError::Timeout)??;
-        let dialect = Dialect::from(self.settings.preset);
+        let preset = self.settings.preset;
         let status = response.status();
         let received = Received {
             cluster_ms: self.clock.now_ms(),
             wall_ms: self.clock.wall_ms(),
         };
-        let answer = dialect.read(status.as_u16(), response.body(), &question.unmodified(), received)?;
+        let answer = preset.read(status.as_u16(), response.body(), &question.unmodified(), received)?;
         // A wrong token or a proxy gives 400, 401 or 404. As a denial, that would lose messages.
-        let can_deny = dialect == Dialect::Emqx4
-            || self.settings.preset.is_go_auth()
+        let can_deny = preset == ServicePreset::Emqx4
+            || preset.is_go_auth()
             || [StatusCode::OK, StatusCode::FORBIDDEN].contains(&status);
         if question.wish.is_about_topic() && matches!(answer, AuthResponse::Refuse(_)) && !can_deny {
             return Err(ResponseError::Status(status.as_u16()).into());
         }
-        let max_age_ms = match (dialect, &answer) {
-            (Dialect::Vernemq, AuthResponse::Allow(_)) => Some(max_age_ms(&response).unwrap_or(0)),
-            (Dialect::Vernemq, _) => Some(0),
+        let max_age_ms = match (preset, &answer) {
+            (ServicePreset::Vernemq, AuthResponse::Allow(_)) => Some(max_age_ms(&response).unwrap_or(0)),
+            (ServicePreset::Vernemq, _) => Some(0),
             _ => None,
         };
         Ok((answer, max_age_ms))

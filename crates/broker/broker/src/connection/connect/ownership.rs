@@ -70,7 +70,7 @@ fn is_named_by_certificate(config: &Config, access: &ClientAccess) -> bool {
         .certificate_client_id(principal.listener.as_deref().unwrap_or_default())
         .unwrap_or(config.auth.certificate_user);
     let certificate = principal.certificate.as_ref();
-    certificate.is_some_and(|certificate| certificate.name(source.into()) == Some(&principal.client_id))
+    certificate.is_some_and(|certificate| certificate.name(source) == Some(&principal.client_id))
 }
 
 /// Whether every user of this node is stored in the cluster, or is in a password file.
