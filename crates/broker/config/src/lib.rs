@@ -478,87 +478,70 @@ section! {
     /// (`/`) require a token. Without any token configured, they answer requests from this machine
     /// only. Once there are users or rules, these need the token in the file `API_TOKEN` of the data
     /// directory.
+    #[marks(Reloadable)]
     pub struct Admin {
         /// Address and port. Port 0: any free port, printed at start. If this key is not set and
         /// the default port is in use, the node takes the next free one up to 9199.
-        #[marks(PerNode)]
+        #[marks(NeedsRestart, PerNode)]
         bind: SocketAddr = SocketAddr::from((Ipv4Addr::LOCALHOST, 9100));
         /// Certificate chain in PEM. With it, the listener serves HTTPS, and answers only the health
         /// checks in plain HTTP, too. The file is reloaded when it changes.
-        #[marks(PerNode)]
+        #[marks(NeedsRestart, PerNode)]
         cert: Option<PathBuf> = None;
         /// Private key of the certificate in PEM.
-        #[marks(PerNode)]
+        #[marks(NeedsRestart, PerNode)]
         key: Option<PathBuf> = None;
         /// Tokens with read access, each of at least 32 characters, as `openssl rand -hex 32` makes
         /// them. `"@NAME TOKEN"` gives any kind of token a name for the audit log, and
         /// `"tenant=acme @NAME TOKEN"` also binds it to a tenant.
-        #[marks(Reloadable)]
         read_tokens: Vec<Token> = Vec::new();
         /// Tokens with read and write access.
-        #[marks(Reloadable)]
         write_tokens: Vec<Token> = Vec::new();
         /// File with further read tokens, one per line.
-        #[marks(Reloadable)]
         read_token_file: Option<PathBuf> = None;
         /// File with further write tokens, one per line.
-        #[marks(Reloadable)]
         write_token_file: Option<PathBuf> = None;
         /// Tokens that may only publish, for application back ends. Each is followed by the topic
         /// filters that it may publish to: `"TOKEN commands/# news/+"`.
-        #[marks(Reloadable)]
         publish_tokens: Vec<Token> = Vec::new();
         /// File with further publish tokens, one per line with its topic filters.
-        #[marks(Reloadable)]
         publish_token_file: Option<PathBuf> = None;
         /// URL of the key set (JWKS) of the identity provider with which people sign in;
         /// `docs/operation/sign-in.md` explains it. It is fetched every ten minutes, and for an
         /// unknown key. With it or `jwt_keys`, every request needs a JWT or a token.
-        #[marks(Reloadable)]
         jwt_keys_url: Option<String> = None;
         /// CA certificates in PEM that the server of `jwt_keys_url` is verified against, for
         /// `https`.
-        #[marks(Reloadable, PublicFile)]
+        #[marks(PublicFile)]
         jwt_keys_ca: Option<PathBuf> = None;
         /// Files with the identity provider's keys, as for `auth.jwt_keys`.
-        #[marks(Reloadable)]
         jwt_keys: Vec<PathBuf> = Vec::new();
         /// Accepted signature algorithms.
-        #[marks(Reloadable, Ordered)]
+        #[marks(Ordered)]
         jwt_algorithms: Vec<JwtAlgorithm> = vec![JwtAlgorithm::Rs256, JwtAlgorithm::Es256];
         /// Issuer (`iss`) that JWTs must have, if set.
-        #[marks(Reloadable)]
         jwt_issuer: Option<String> = None;
         /// Audience (`aud`) that JWTs must have. Required with keys. It must differ from
         /// `auth.jwt_audience`, so that no device's token passes.
-        #[marks(Reloadable)]
         jwt_audience: Option<String> = None;
         /// Header in which a proxy passes the JWT on, such as `Cf-Access-Jwt-Assertion`. Without
         /// it, a node reads `Authorization`, and then `X-Forwarded-Access-Token`.
-        #[marks(Reloadable)]
         jwt_header: Option<String> = None;
         /// Claim that names the person in the audit log. JWTs without it are refused.
-        #[marks(Reloadable)]
         jwt_user_claim: String = String::from("email");
         /// Claim with the person's groups. Dots reach nested claims, as in `realm_access.roles`.
         /// A text is one group, except in `scope` and `scp`.
-        #[marks(Reloadable)]
         jwt_groups_claim: String = String::from("groups");
         /// Claim with the person's tenant. If a JWT has it, any role is bound to that tenant.
-        #[marks(Reloadable)]
         jwt_tenant_claim: String = String::from("tenant");
         /// Groups whose members may read.
-        #[marks(Reloadable)]
         jwt_read_groups: Vec<String> = Vec::new();
         /// Groups whose members may read and change.
-        #[marks(Reloadable)]
         jwt_write_groups: Vec<String> = Vec::new();
         /// Groups whose members may read only within their tenant. A JWT without a tenant gets
         /// nothing from them.
-        #[marks(Reloadable)]
         jwt_tenant_read_groups: Vec<String> = Vec::new();
         /// Groups whose members may read and change only within their tenant.
-        #[marks(Reloadable)]
         jwt_tenant_write_groups: Vec<String> = Vec::new();
     }
 }

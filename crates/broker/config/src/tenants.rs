@@ -12,79 +12,68 @@ section! {
     /// Tenants: customers, sites or fleets that share a broker and are isolated from each other.
     /// Each has its own topics, sessions and client ids; `docs/guides/tenants.md` explains them. There
     /// are no tenants as long as `from` is empty on all nodes.
+    #[marks(Reloadable)]
     pub struct Tenants {
         /// Sources of a client's tenant name, in this order: its certificate, the claims of its
         /// token or of the answer of `auth.http`, its user name. The first source that has a name
         /// counts. A name is one topic level of at most 64 bytes, without `+`, `#` and control
         /// characters, and does not start with `$`. Clients with an invalid name are refused with
         /// 0x87 (not authorized).
-        #[marks(MustAgree, Ordered)]
+        #[marks(NeedsRestart, MustAgree, Ordered)]
         from: Vec<TenantSource> = Vec::new();
         /// Name in a client certificate that is the tenant name.
-        #[marks(MustAgree)]
+        #[marks(NeedsRestart, MustAgree)]
         certificate_name: CertificateName = CertificateName::Dns;
         /// Claim with the tenant name.
-        #[marks(MustAgree)]
+        #[marks(NeedsRestart, MustAgree)]
         claim: String = String::from("tenant");
         /// Separator between the tenant name and the rest of a user name, as in `acme.anna`.
-        #[marks(MustAgree)]
+        #[marks(NeedsRestart, MustAgree)]
         user_separator: String = String::from(".");
         /// Handling of clients without a tenant. `refuse` refuses them with 0x87 (not authorized).
         /// `allow` accepts them; they see the topics of all tenants, prefixed with the tenant name,
         /// as far as the access rules permit. This requires access rules, and client ids without a
         /// `/`.
-        #[marks(MustAgree)]
+        #[marks(NeedsRestart, MustAgree)]
         without: WithoutTenant = WithoutTenant::Refuse;
         /// Connections of one tenant to one node. Further ones are refused with 0x97 (quota
         /// exceeded). 0: no limit.
-        #[marks(Reloadable)]
         connections_max: u32 = 0, 0 => 10_000_000;
         /// Sessions of one tenant in the whole cluster, counted and refused as for
         /// `limits.sessions_max`. 0: no limit.
-        #[marks(Reloadable)]
         sessions_max: u32 = 0, 0 => 100_000_000;
         /// Subscriptions of one tenant's connected clients on one node, including those of resumed
         /// sessions. Further ones are refused with 0x97 (quota exceeded) in SUBACK. Subscriptions
         /// that are still being stored do not count yet. If its staff subscribe an absent session,
         /// those of all absent sessions count too. 0: no limit.
-        #[marks(Reloadable)]
         subscriptions_max: u32 = 0, 0 => 100_000_000;
         /// Messages that one tenant's clients may publish per second on one node, with bursts of
         /// one second's worth. Above the limit, the node reads from the tenant's clients in turn,
         /// at this rate. 0: no limit.
-        #[marks(Reloadable)]
         publish_messages_per_second_max: u32 = 0, 0 => 10_000_000;
         /// Bytes that one tenant's clients may publish per second on one node, limited in the same
         /// way. 0B: no limit.
-        #[marks(Reloadable)]
         publish_bytes_per_second_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(64);
         /// Retained messages of one tenant in the whole cluster, counted and refused as for
         /// `limits.retained_messages_max`. It replaces `limits.retained_messages_per_user_max` for
         /// the clients of tenants. 0: no limit.
-        #[marks(Reloadable)]
         retained_messages_max: u32 = 0, 0 => 100_000_000;
         /// Bytes of retained messages of one tenant, in the same way. 0B: no limit.
-        #[marks(Reloadable)]
         retained_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Timers of one tenant in the whole cluster, as for `limits.timers_max`. 0: no limit.
-        #[marks(Reloadable)]
         timers_max: u32 = 0, 0 => 100_000_000;
         /// Bytes of the messages of one tenant's timers. 0B: no limit.
-        #[marks(Reloadable)]
         timer_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024);
         /// Streams and stored groups of one tenant. Beyond it, its declarations are refused, and
         /// its further groups queue in their members' sessions. Operators can declare more. 0: as
         /// many as remain free of the cluster's 1,000.
-        #[marks(Reloadable)]
         streams_max: u32 = 0, 0 => 1000;
         /// Bytes of all messages that one tenant stores in the whole cluster: in queues, as wills,
         /// retained, in timers, and in its streams and groups. Beyond it, messages from the tenant
         /// that would be stored are refused with 0x97 (quota exceeded). 0B: no limit.
-        #[marks(Reloadable)]
         stored_bytes_max: ByteSize = ByteSize::from_bytes(0), ByteSize::from_bytes(0) => ByteSize::from_gib(1024 * 1024);
         /// Different quotas for single tenants, by name: `{ acme = { connections_max = 500 } }`, or
         /// a section `[tenants.quotas.acme]`.
-        #[marks(Reloadable)]
         quotas: BTreeMap<String, TenantQuotas> = BTreeMap::new();
     }
 }
