@@ -6,7 +6,7 @@ use bytestring::ByteString;
 use crate::error::DecodeError;
 use crate::packet::PacketType;
 use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
+    Property, PropertyId, PutProperty, WriteProperties, own_str, put_section, read_section,
 };
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
@@ -39,28 +39,18 @@ impl Auth {
             return Ok(auth);
         }
         auth.reason_code = ReasonCode::decode(reader.u8()?, PacketType::Auth, context.from_server)?;
-        auth.decode_properties(&mut reader, context)?;
+        let keep = |property| match property {
+            Property::AuthenticationMethod(value) => auth.method = Some(own_str(body, value)),
+            Property::AuthenticationData(value) => auth.data = Some(body.slice_ref(value)),
+            Property::ReasonString(value) => auth.reason_string = Some(own_str(body, value)),
+            _ => {}
+        };
+        auth.user_properties = read_section(&mut reader, PacketType::Auth, context, keep)?;
         reader.finish()?;
         if auth.method.is_none() {
             return Err(DecodeError::protocol("AUTH without an authentication method"));
         }
         Ok(auth)
-    }
-
-    fn decode_properties(&mut self, reader: &mut Reader<'_>, context: &Context) -> Result<(), DecodeError> {
-        let mut properties = PropertyReader::new(reader, PropertySection::Packet(PacketType::Auth), context)?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::AuthenticationMethod(value) => self.method = Some(properties.own_str(value)),
-                Property::AuthenticationData(value) => self.data = Some(properties.own_bytes(value)),
-                Property::ReasonString(value) => self.reason_string = Some(properties.own_str(value)),
-                Property::UserProperty(name, value) => {
-                    self.user_properties.push(properties.own_pair(name, value))
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
-        Ok(())
     }
 
     pub(crate) fn write<S: Sink>(&self, out: &mut S) {

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use crate::error::{DecodeError, EncodeError};
 use crate::packet::PacketType;
 use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
+    Property, PropertyId, PutProperty, WriteProperties, own_str, put_section, read_section,
 };
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
@@ -157,41 +157,32 @@ fn from_return_code(code: u8) -> Option<ReasonCode> {
 impl ConnAckProperties {
     fn decode(reader: &mut Reader<'_>, context: &Context) -> Result<Self, DecodeError> {
         let mut found = Self::default();
-        let mut properties =
-            PropertyReader::new(reader, PropertySection::Packet(PacketType::ConnAck), context)?;
-        while let Some(property) = properties.next()? {
-            let text = |value| Some(properties.own_str(value));
-            match property {
-                Property::SessionExpiryInterval(value) => found.session_expiry_interval = Some(value),
-                Property::ReceiveMaximum(value) => found.receive_maximum = Some(value),
-                Property::MaximumQoS(value) => found.maximum_qos = Some(value),
-                Property::RetainAvailable(value) => found.retain_available = Some(value),
-                Property::MaximumPacketSize(value) => found.maximum_packet_size = Some(value),
-                Property::AssignedClientIdentifier(value) => found.assigned_client_identifier = text(value),
-                Property::TopicAliasMaximum(value) => found.topic_alias_maximum = Some(value),
-                Property::ReasonString(value) => found.reason_string = text(value),
-                Property::UserProperty(name, value) => {
-                    found.user_properties.push(properties.own_pair(name, value))
-                }
-                Property::WildcardSubscriptionAvailable(value) => {
-                    found.wildcard_subscription_available = Some(value);
-                }
-                Property::SubscriptionIdentifierAvailable(value) => {
-                    found.subscription_identifiers_available = Some(value);
-                }
-                Property::SharedSubscriptionAvailable(value) => {
-                    found.shared_subscription_available = Some(value)
-                }
-                Property::ServerKeepAlive(value) => found.server_keep_alive = Some(value),
-                Property::ResponseInformation(value) => found.response_information = text(value),
-                Property::ServerReference(value) => found.server_reference = text(value),
-                Property::AuthenticationMethod(value) => found.authentication_method = text(value),
-                Property::AuthenticationData(value) => {
-                    found.authentication_data = Some(properties.own_bytes(value));
-                }
-                _ => return Err(PropertyReader::unexpected()),
+        let frame = reader.frame();
+        let text = |value| Some(own_str(frame, value));
+        let keep = |property| match property {
+            Property::SessionExpiryInterval(value) => found.session_expiry_interval = Some(value),
+            Property::ReceiveMaximum(value) => found.receive_maximum = Some(value),
+            Property::MaximumQoS(value) => found.maximum_qos = Some(value),
+            Property::RetainAvailable(value) => found.retain_available = Some(value),
+            Property::MaximumPacketSize(value) => found.maximum_packet_size = Some(value),
+            Property::AssignedClientIdentifier(value) => found.assigned_client_identifier = text(value),
+            Property::TopicAliasMaximum(value) => found.topic_alias_maximum = Some(value),
+            Property::ReasonString(value) => found.reason_string = text(value),
+            Property::WildcardSubscriptionAvailable(value) => {
+                found.wildcard_subscription_available = Some(value)
             }
-        }
+            Property::SubscriptionIdentifierAvailable(value) => {
+                found.subscription_identifiers_available = Some(value)
+            }
+            Property::SharedSubscriptionAvailable(value) => found.shared_subscription_available = Some(value),
+            Property::ServerKeepAlive(value) => found.server_keep_alive = Some(value),
+            Property::ResponseInformation(value) => found.response_information = text(value),
+            Property::ServerReference(value) => found.server_reference = text(value),
+            Property::AuthenticationMethod(value) => found.authentication_method = text(value),
+            Property::AuthenticationData(value) => found.authentication_data = Some(frame.slice_ref(value)),
+            _ => {}
+        };
+        found.user_properties = read_section(reader, PacketType::ConnAck, context, keep)?;
         Ok(found)
     }
 }

@@ -9,7 +9,8 @@ use crate::decoder::DecodeLimits;
 use crate::error::DecodeError;
 use crate::packet::PacketType;
 use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
+    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, own_str,
+    put_section, read_section,
 };
 use crate::publication::{Forwarded, Publication};
 use crate::reader::{Context, Reader};
@@ -289,30 +290,20 @@ impl Flags {
 impl ConnectProperties {
     fn decode(reader: &mut Reader<'_>, context: &Context) -> Result<Self, DecodeError> {
         let mut found = Self::default();
-        let mut properties =
-            PropertyReader::new(reader, PropertySection::Packet(PacketType::Connect), context)?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::SessionExpiryInterval(value) => found.session_expiry_interval = Some(value),
-                Property::ReceiveMaximum(value) => found.receive_maximum = Some(value),
-                Property::MaximumPacketSize(value) => found.maximum_packet_size = Some(value),
-                Property::TopicAliasMaximum(value) => found.topic_alias_maximum = Some(value),
-                Property::RequestResponseInformation(value) => {
-                    found.request_response_information = Some(value)
-                }
-                Property::RequestProblemInformation(value) => found.request_problem_information = Some(value),
-                Property::AuthenticationMethod(value) => {
-                    found.authentication_method = Some(properties.own_str(value));
-                }
-                Property::AuthenticationData(value) => {
-                    found.authentication_data = Some(properties.own_bytes(value));
-                }
-                Property::UserProperty(name, value) => {
-                    found.user_properties.push(properties.own_pair(name, value))
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
+        let frame = reader.frame();
+        let text = |value| Some(own_str(frame, value));
+        let keep = |property| match property {
+            Property::SessionExpiryInterval(value) => found.session_expiry_interval = Some(value),
+            Property::ReceiveMaximum(value) => found.receive_maximum = Some(value),
+            Property::MaximumPacketSize(value) => found.maximum_packet_size = Some(value),
+            Property::TopicAliasMaximum(value) => found.topic_alias_maximum = Some(value),
+            Property::RequestResponseInformation(value) => found.request_response_information = Some(value),
+            Property::RequestProblemInformation(value) => found.request_problem_information = Some(value),
+            Property::AuthenticationMethod(value) => found.authentication_method = text(value),
+            Property::AuthenticationData(value) => found.authentication_data = Some(frame.slice_ref(value)),
+            _ => {}
+        };
+        found.user_properties = read_section(reader, PacketType::Connect, context, keep)?;
         if found.authentication_data.is_some() && found.authentication_method.is_none() {
             // (3.1.2.11.10)
             return Err(DecodeError::protocol("authentication data without a method"));

@@ -6,7 +6,7 @@ use bytestring::ByteString;
 use crate::error::DecodeError;
 use crate::packet::PacketType;
 use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
+    Property, PropertyId, PutProperty, WriteProperties, own_str, put_section, read_section,
 };
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
@@ -54,19 +54,14 @@ impl Disconnect {
     }
 
     fn decode_properties(&mut self, reader: &mut Reader<'_>, context: &Context) -> Result<(), DecodeError> {
-        let mut properties =
-            PropertyReader::new(reader, PropertySection::Packet(PacketType::Disconnect), context)?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::SessionExpiryInterval(value) => self.session_expiry_interval = Some(value),
-                Property::ReasonString(value) => self.reason_string = Some(properties.own_str(value)),
-                Property::ServerReference(value) => self.server_reference = Some(properties.own_str(value)),
-                Property::UserProperty(name, value) => {
-                    self.user_properties.push(properties.own_pair(name, value))
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
+        let frame = reader.frame();
+        let keep = |property| match property {
+            Property::SessionExpiryInterval(value) => self.session_expiry_interval = Some(value),
+            Property::ReasonString(value) => self.reason_string = Some(own_str(frame, value)),
+            Property::ServerReference(value) => self.server_reference = Some(own_str(frame, value)),
+            _ => {}
+        };
+        self.user_properties = read_section(reader, PacketType::Disconnect, context, keep)?;
         Ok(())
     }
 

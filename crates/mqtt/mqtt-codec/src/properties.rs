@@ -122,25 +122,6 @@ impl<'a> PropertyReader<'a> {
         })
     }
 
-    /// Reads the property section of an acknowledgement: its reason string and user properties.
-    pub(crate) fn diagnostics(
-        reader: &mut Reader<'a>,
-        packet: PacketType,
-        context: &Context,
-    ) -> Result<(Option<ByteString>, UserProperties), DecodeError> {
-        let mut properties = Self::new(reader, PropertySection::Packet(packet), context)?;
-        let mut reason_string = None;
-        let mut user_properties = UserProperties::new();
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::ReasonString(value) => reason_string = Some(properties.own_str(value)),
-                Property::UserProperty(name, value) => user_properties.push(properties.own_pair(name, value)),
-                _ => return Err(Self::unexpected()),
-            }
-        }
-        Ok((reason_string, user_properties))
-    }
-
     /// The bytes that have not been read.
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.reader.rest()
@@ -164,7 +145,8 @@ impl<'a> PropertyReader<'a> {
                 (PropertySection::Packet(PacketType::Publish), PropertyId::SubscriptionIdentifier) => {
                     DecodeError::protocol("subscription identifier from a client")
                 }
-                _ => Self::unexpected(),
+                // (2.2.2.2)
+                _ => DecodeError::malformed("property that this packet cannot carry"),
             });
         }
         match id {
@@ -192,25 +174,43 @@ impl<'a> PropertyReader<'a> {
         }
         Ok(())
     }
+}
 
-    /// The error for a property in a packet that cannot have it. (2.2.2.2)
-    pub(crate) fn unexpected() -> DecodeError {
-        DecodeError::malformed("property that this packet cannot carry")
+/// Reads the property section of a packet, and returns its user properties. `keep` gets the others,
+/// but only those that this packet may have.
+pub(crate) fn read_section<'a>(
+    reader: &mut Reader<'a>,
+    packet: PacketType,
+    context: &Context,
+    mut keep: impl FnMut(Property<'a>),
+) -> Result<UserProperties, DecodeError> {
+    let frame = reader.frame();
+    let text = |value| own_str(frame, value);
+    let mut properties = PropertyReader::new(reader, PropertySection::Packet(packet), context)?;
+    let mut user_properties = UserProperties::new();
+    while let Some(property) = properties.next()? {
+        match property {
+            Property::UserProperty(name, value) => user_properties.push((text(name), text(value))),
+            other => keep(other),
+        }
     }
+    Ok(user_properties)
+}
 
-    /// Returns a string that shares the frame and outlives the reader.
-    pub(crate) fn own_str(&self, value: &str) -> ByteString {
-        own_str(self.reader.frame(), value)
-    }
-
-    /// Returns bytes that share the frame and outlive the reader.
-    pub(crate) fn own_bytes(&self, value: &[u8]) -> Bytes {
-        self.reader.frame().slice_ref(value)
-    }
-
-    pub(crate) fn own_pair(&self, name: &str, value: &str) -> (ByteString, ByteString) {
-        (self.own_str(name), self.own_str(value))
-    }
+/// Reads the property section of an acknowledgement: its reason string and user properties.
+pub(crate) fn read_diagnostics(
+    reader: &mut Reader<'_>,
+    packet: PacketType,
+    context: &Context,
+) -> Result<(Option<ByteString>, UserProperties), DecodeError> {
+    let frame = reader.frame();
+    let mut reason_string = None;
+    let user_properties = read_section(reader, packet, context, |property| {
+        if let Property::ReasonString(value) = property {
+            reason_string = Some(own_str(frame, value));
+        }
+    })?;
+    Ok((reason_string, user_properties))
 }
 
 impl PropertyId {

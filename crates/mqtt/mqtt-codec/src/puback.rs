@@ -5,7 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{PropertyId, PropertyReader, PutProperty, WriteProperties, put_section};
+use crate::properties::{PropertyId, PutProperty, WriteProperties, put_section, read_diagnostics};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -44,7 +44,7 @@ impl Acknowledgement {
             acknowledgement.reason_code = ReasonCode::decode(reader.u8()?, packet, context.from_server)?;
             if !reader.is_empty() {
                 (acknowledgement.reason_string, acknowledgement.user_properties) =
-                    PropertyReader::diagnostics(&mut reader, packet, context)?;
+                    read_diagnostics(&mut reader, packet, context)?;
             }
         }
         reader.finish()?;

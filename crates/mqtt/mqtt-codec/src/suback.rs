@@ -5,7 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{PropertyId, PropertyReader, PutProperty, WriteProperties, put_section};
+use crate::properties::{PropertyId, PutProperty, WriteProperties, put_section, read_diagnostics};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -43,7 +43,7 @@ impl SubAck {
         let mut reader = Reader::new(body);
         let mut suback = Self::new(reader.packet_id()?, Vec::new());
         (suback.reason_string, suback.user_properties) =
-            PropertyReader::diagnostics(&mut reader, PacketType::SubAck, context)?;
+            read_diagnostics(&mut reader, PacketType::SubAck, context)?;
         while !reader.is_empty() {
             let code = reader.u8()?;
             if !context.is_v5() && !matches!(code, 0..=2 | Self::FAILURE) {

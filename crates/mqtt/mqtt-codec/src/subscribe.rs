@@ -5,9 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::{DecodeError, Limit};
 use crate::packet::PacketType;
-use crate::properties::{
-    Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
-};
+use crate::properties::{Property, PropertyId, PutProperty, WriteProperties, put_section, read_section};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -143,20 +141,11 @@ impl Subscribe {
             user_properties: UserProperties::new(),
             filters: Vec::new(),
         };
-        let mut properties = PropertyReader::new(
-            &mut reader,
-            PropertySection::Packet(PacketType::Subscribe),
-            context,
-        )?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::SubscriptionIdentifier(id) => subscribe.subscription_id = Some(id),
-                Property::UserProperty(name, value) => {
-                    subscribe.user_properties.push(properties.own_pair(name, value));
-                }
-                _ => return Err(PropertyReader::unexpected()),
+        subscribe.user_properties = read_section(&mut reader, PacketType::Subscribe, context, |property| {
+            if let Property::SubscriptionIdentifier(id) = property {
+                subscribe.subscription_id = Some(id);
             }
-        }
+        })?;
         while !reader.is_empty() {
             check_count(subscribe.filters.len())?;
             let filter = reader.string()?;

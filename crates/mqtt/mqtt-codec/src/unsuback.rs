@@ -5,7 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{PropertyId, PropertyReader, PutProperty, WriteProperties, put_section};
+use crate::properties::{PropertyId, PutProperty, WriteProperties, put_section, read_diagnostics};
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
 use crate::sink::Sink;
@@ -39,7 +39,7 @@ impl UnsubAck {
         let mut reader = Reader::new(body);
         let mut unsuback = Self::new(reader.packet_id()?, Vec::new());
         (unsuback.reason_string, unsuback.user_properties) =
-            PropertyReader::diagnostics(&mut reader, PacketType::UnsubAck, context)?;
+            read_diagnostics(&mut reader, PacketType::UnsubAck, context)?;
         if context.is_v5() {
             while !reader.is_empty() {
                 let code = ReasonCode::decode(reader.u8()?, PacketType::UnsubAck, context.from_server)?;

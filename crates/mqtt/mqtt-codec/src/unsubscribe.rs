@@ -5,9 +5,7 @@ use bytestring::ByteString;
 
 use crate::error::DecodeError;
 use crate::packet::PacketType;
-use crate::properties::{
-    Property, PropertyReader, PropertySection, PutProperty, WriteProperties, put_section,
-};
+use crate::properties::{PutProperty, WriteProperties, put_section, read_section};
 use crate::reader::{Context, Reader};
 use crate::sink::Sink;
 use crate::subscribe::check_count;
@@ -27,25 +25,11 @@ pub struct Unsubscribe {
 impl Unsubscribe {
     pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(body);
-        let packet_id = reader.packet_id()?;
         let mut unsubscribe = Self {
-            packet_id,
+            packet_id: reader.packet_id()?,
+            user_properties: read_section(&mut reader, PacketType::Unsubscribe, context, |_| {})?,
             filters: Vec::new(),
-            user_properties: UserProperties::new(),
         };
-        let mut properties = PropertyReader::new(
-            &mut reader,
-            PropertySection::Packet(PacketType::Unsubscribe),
-            context,
-        )?;
-        while let Some(property) = properties.next()? {
-            match property {
-                Property::UserProperty(name, value) => {
-                    unsubscribe.user_properties.push(properties.own_pair(name, value));
-                }
-                _ => return Err(PropertyReader::unexpected()),
-            }
-        }
         while !reader.is_empty() {
             check_count(unsubscribe.filters.len())?;
             unsubscribe.filters.push(reader.string()?);
