@@ -16,7 +16,6 @@ use crate::reason_code::ReasonCode;
 use crate::suback::SubAck;
 use crate::subscribe::Subscribe;
 use crate::types::ProtocolVersion;
-use crate::unsuback::UnsubAck;
 use crate::unsubscribe::Unsubscribe;
 
 /// Limits for received packets. Exceeding one is an error.
@@ -243,9 +242,9 @@ impl Decoder {
             PacketType::PubRel => Packet::PubRel(acknowledgement()?),
             PacketType::PubComp => Packet::PubComp(acknowledgement()?),
             PacketType::Subscribe => Packet::Subscribe(Subscribe::decode(&copy(&body), context)?),
-            PacketType::SubAck => Packet::SubAck(SubAck::decode(&body, context)?),
+            PacketType::SubAck => Packet::SubAck(SubAck::decode(header.packet_type, &body, context)?),
             PacketType::Unsubscribe => Packet::Unsubscribe(Unsubscribe::decode(&copy(&body), context)?),
-            PacketType::UnsubAck => Packet::UnsubAck(UnsubAck::decode(&body, context)?),
+            PacketType::UnsubAck => Packet::UnsubAck(SubAck::decode(header.packet_type, &body, context)?),
             PacketType::ConnAck => Packet::ConnAck(Box::new(ConnAck::decode(&body, context)?)),
             PacketType::PingReq => without_body(&body, Packet::PingReq)?,
             PacketType::PingResp => without_body(&body, Packet::PingResp)?,

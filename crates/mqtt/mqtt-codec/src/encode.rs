@@ -2,7 +2,7 @@
 //! receivers.
 
 use crate::error::EncodeError;
-use crate::packet::Packet;
+use crate::packet::{Packet, PacketType};
 use crate::publish;
 use crate::sink::{Counter, Sink, variable_len};
 use crate::types::ProtocolVersion;
@@ -57,9 +57,9 @@ fn write_body<S: Sink>(packet: &Packet, version: ProtocolVersion, out: &mut S) {
         | Packet::PubRel(acknowledgement)
         | Packet::PubComp(acknowledgement) => acknowledgement.write(version, out),
         Packet::Subscribe(subscribe) => subscribe.write(version, out),
-        Packet::SubAck(suback) => suback.write(version, out),
+        Packet::SubAck(suback) => suback.write(PacketType::SubAck, version, out),
         Packet::Unsubscribe(unsubscribe) => unsubscribe.write(version, out),
-        Packet::UnsubAck(unsuback) => unsuback.write(version, out),
+        Packet::UnsubAck(unsuback) => unsuback.write(PacketType::UnsubAck, version, out),
         Packet::Disconnect(disconnect) => disconnect.write(version, out),
         Packet::Auth(auth) => auth.write(out),
         // PUBLISH has its own encoder.

@@ -28,7 +28,6 @@ mod suback;
 mod subscribe;
 mod text;
 mod types;
-mod unsuback;
 mod unsubscribe;
 mod write_queue;
 
@@ -45,11 +44,10 @@ pub use publication::{MessageProperties, Publication};
 pub use publish::{Publish, PublishHead, SubscriptionIds, encode_publish, publish_len};
 pub use publish_start::PublishStart;
 pub use reason_code::ReasonCode;
-pub use suback::SubAck;
+pub use suback::{SubAck, UnsubAck};
 pub use subscribe::{FILTERS_MAX, RetainHandling, Subscribe, SubscribeFilter, SubscriptionOptions};
 pub use text::{has_disallowed, is_disallowed};
 pub use types::{PacketId, ProtocolVersion, QoS, UserProperties};
-pub use unsuback::UnsubAck;
 pub use unsubscribe::Unsubscribe;
 pub use write_queue::WriteQueue;
 

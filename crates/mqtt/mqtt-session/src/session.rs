@@ -505,15 +505,7 @@ impl Session {
 
     /// Responds to a SUBSCRIBE.
     pub fn subscribed(&mut self, packet_id: PacketId, reason_codes: Vec<ReasonCode>, out: &mut WriteQueue) {
-        let reason_string = reason_codes.iter().copied().find_map(explain);
-        self.reason_strings().write(reason_string, out, |reason_string| {
-            Packet::SubAck(SubAck {
-                packet_id,
-                reason_codes: reason_codes.clone(),
-                reason_string,
-                user_properties: Vec::new(),
-            })
-        });
+        self.answer_filters(&SubAck::new(packet_id, reason_codes), Packet::SubAck, out);
     }
 
     /// Checks the filters of a SUBSCRIBE, which may also come from the server itself.
@@ -523,13 +515,16 @@ impl Session {
 
     /// Responds to an UNSUBSCRIBE.
     pub fn unsubscribed(&mut self, packet_id: PacketId, reason_codes: Vec<ReasonCode>, out: &mut WriteQueue) {
-        let reason_string = reason_codes.iter().copied().find_map(explain);
-        self.reason_strings().write(reason_string, out, |reason_string| {
-            Packet::UnsubAck(UnsubAck {
-                packet_id,
-                reason_codes: reason_codes.clone(),
+        self.answer_filters(&UnsubAck::new(packet_id, reason_codes), Packet::UnsubAck, out);
+    }
+
+    /// Sends a SUBACK or UNSUBACK, with the reason for its first refusal.
+    fn answer_filters(&self, answer: &SubAck, packet: fn(SubAck) -> Packet, out: &mut WriteQueue) {
+        let words = answer.reason_codes.iter().copied().find_map(explain);
+        self.reason_strings().write(words, out, |reason_string| {
+            packet(SubAck {
                 reason_string,
-                user_properties: Vec::new(),
+                ..answer.clone()
             })
         });
     }
