@@ -2,22 +2,19 @@
 //! verifiers.
 
 use std::fmt;
-use std::num::NonZeroU32;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use aws_lc_rs::{digest, pbkdf2};
 
 use super::memory::POOL;
 use super::salted::SaltedHash;
-use crate::base64::{decode, decode_bare, encode, encode_bare};
+use crate::base64::{decode_bare, encode_bare};
 use crate::scram::Verifier;
 
 /// Limits for parameters in a password file, so that no login takes gigabytes of memory or minutes.
 const ARGON_MEMORY_MAX_KIB: u32 = 1 << 20;
 const ARGON_PASSES_MAX: u32 = 64;
 const ARGON_LANES_MAX: u32 = 16;
-pub(super) const PBKDF2_ITERATIONS_MAX: u32 = 10_000_000;
 /// Maximum cost of bcrypt. Each step doubles the time: 15 takes seconds, and 31, the library's
 /// maximum, takes days.
 const BCRYPT_COST_MAX: u32 = 15;
@@ -57,24 +54,8 @@ pub enum PasswordHash {
         /// Hash of 16 to 64 bytes.
         hash: Vec<u8>,
     },
-    /// `$7$iterations$salt$hash`: PBKDF2 with SHA-512, written by `mosquitto_passwd`.
-    Pbkdf2Sha512 {
-        /// Number of iterations.
-        iterations: NonZeroU32,
-        /// Salt, not empty.
-        salt: Vec<u8>,
-        /// Hash of 64 bytes.
-        hash: Vec<u8>,
-    },
-    /// `$6$salt$hash`: SHA-512 of password and salt, written by old versions of `mosquitto_passwd`.
-    /// Weak, because it has a single round.
-    Sha512 {
-        /// Salt, not empty.
-        salt: Vec<u8>,
-        /// Hash of 64 bytes.
-        hash: Vec<u8>,
-    },
-    /// A salted digest or PBKDF2, as EMQX stores them. A digest is weak, because it has one round.
+    /// A salted digest or PBKDF2, as mosquitto and EMQX store them. A digest is weak, because it has
+    /// one round.
     Salted(SaltedHash),
     /// `$2b$cost$salt and hash`, also with `2a` and `2y`: bcrypt, which ignores all but the first
     /// 72 bytes of a password.
@@ -108,8 +89,6 @@ impl PasswordHash {
     pub fn algorithm(&self) -> &'static str {
         match self {
             Self::Argon2id { .. } => "argon2id",
-            Self::Pbkdf2Sha512 { .. } => "pbkdf2",
-            Self::Sha512 { .. } => "sha512",
             Self::Salted(hash) => hash.algorithm(),
             Self::Bcrypt(_) => "bcrypt",
             Self::Scram(_) => "scram",
@@ -124,10 +103,10 @@ impl PasswordHash {
 
     /// Whether `mosquitto_passwd` writes this kind. Version 2.1 can be built with argon2id.
     pub(super) fn is_kind_of_mosquitto(&self) -> bool {
-        matches!(
-            self,
-            Self::Pbkdf2Sha512 { .. } | Self::Sha512 { .. } | Self::Argon2id { .. }
-        )
+        match self {
+            Self::Salted(hash) => hash.is_of_mosquitto,
+            other => matches!(other, Self::Argon2id { .. }),
+        }
     }
 
     /// Parses a hash in any of these formats.
@@ -138,12 +117,6 @@ impl PasswordHash {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if let Some(rest) = text.strip_prefix("$argon2id$") {
             return parse_argon2id(rest).ok_or("invalid argon2id hash, or its cost is too high");
-        }
-        if let Some(rest) = text.strip_prefix("$7$") {
-            return parse_pbkdf2(rest).ok_or("invalid $7$ hash, or its cost is too high");
-        }
-        if let Some(rest) = text.strip_prefix("$6$") {
-            return parse_sha512(rest).ok_or("invalid $6$ hash");
         }
         if let Some(parsed) = SaltedHash::parse(text) {
             return parsed.map(Self::Salted);
@@ -171,17 +144,6 @@ impl PasswordHash {
                 argon2_into(password, salt, *cost, &mut found)
                     && verify_slices_are_equal(&found, hash).is_ok()
             }
-            Self::Pbkdf2Sha512 {
-                iterations,
-                salt,
-                hash,
-            } => pbkdf2::verify(pbkdf2::PBKDF2_HMAC_SHA512, *iterations, salt, password, hash).is_ok(),
-            Self::Sha512 { salt, hash } => {
-                let mut context = digest::Context::new(&digest::SHA512);
-                context.update(password);
-                context.update(salt);
-                verify_slices_are_equal(context.finish().as_ref(), hash).is_ok()
-            }
             Self::Salted(hash) => hash.verify(password),
             Self::Bcrypt(text) => bcrypt::verify(password, text).unwrap_or(false),
             Self::Scram(verifier) => verifier.verify(password),
@@ -202,12 +164,6 @@ impl fmt::Display for PasswordHash {
                 encode_bare(salt),
                 encode_bare(hash)
             ),
-            Self::Pbkdf2Sha512 {
-                iterations,
-                salt,
-                hash,
-            } => write!(f, "$7${iterations}${}${}", encode(salt), encode(hash)),
-            Self::Sha512 { salt, hash } => write!(f, "$6${}${}", encode(salt), encode(hash)),
             Self::Salted(hash) => hash.fmt(f),
             Self::Bcrypt(text) => f.write_str(text),
             Self::Scram(verifier) => verifier.fmt(f),
@@ -217,14 +173,7 @@ impl fmt::Display for PasswordHash {
 
 impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Argon2id { .. } => "argon2id",
-            Self::Pbkdf2Sha512 { .. } => "$7$",
-            Self::Sha512 { .. } => "$6$",
-            Self::Salted(hash) => hash.algorithm(),
-            Self::Bcrypt(_) => "bcrypt",
-            Self::Scram(_) => "SCRAM-SHA-256",
-        })
+        f.write_str(self.algorithm())
     }
 }
 
@@ -264,32 +213,10 @@ fn parse_argon2id(rest: &str) -> Option<PasswordHash> {
     is_fit.then_some(PasswordHash::Argon2id { cost, salt, hash })
 }
 
-fn parse_pbkdf2(rest: &str) -> Option<PasswordHash> {
-    let [iterations, salt, hash] = split(rest)?;
-    let iterations = number(iterations).filter(|count| *count <= PBKDF2_ITERATIONS_MAX)?;
-    let (salt, hash) = salt_and_sha512(salt, hash)?;
-    Some(PasswordHash::Pbkdf2Sha512 {
-        iterations: NonZeroU32::new(iterations)?,
-        salt,
-        hash,
-    })
-}
-
-fn parse_sha512(rest: &str) -> Option<PasswordHash> {
-    let [salt, hash] = split(rest)?;
-    let (salt, hash) = salt_and_sha512(salt, hash)?;
-    Some(PasswordHash::Sha512 { salt, hash })
-}
-
 fn parse_bcrypt(text: &str) -> Option<PasswordHash> {
     let parts: bcrypt::HashParts = text.parse().ok()?;
     let is_affordable = (4..=BCRYPT_COST_MAX).contains(&parts.get_cost());
     is_affordable.then(|| PasswordHash::Bcrypt(text.to_owned()))
-}
-
-fn salt_and_sha512(salt: &str, hash: &str) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (salt, hash) = (decode(salt)?, decode(hash)?);
-    ((1..=SALT_BYTES_MAX).contains(&salt.len()) && hash.len() == 64).then_some((salt, hash))
 }
 
 /// Splits a text at `$` into exactly `PARTS` parts.

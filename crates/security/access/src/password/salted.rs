@@ -1,4 +1,4 @@
-//! The password hashes of EMQX other than bcrypt: one round of a digest, and PBKDF2.
+//! The password hashes of mosquitto and EMQX that are one round of a digest, or PBKDF2.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -7,9 +7,11 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, pbkdf2};
 use md5::{Digest as _, Md5};
 
-use super::hash::{PBKDF2_ITERATIONS_MAX, SALT_BYTES_MAX, number, split};
-use crate::base64::{decode_bare, encode_bare};
+use super::hash::{SALT_BYTES_MAX, number, split};
+use crate::base64::{decode, decode_bare, encode, encode_bare};
 
+/// Limit for a password file, so that no login takes minutes.
+const PBKDF2_ITERATIONS_MAX: u32 = 10_000_000;
 /// Lengths of a key derived by PBKDF2. A shorter one would match many passwords.
 const DERIVED_BYTES: std::ops::RangeInclusive<usize> = 8..=256;
 
@@ -21,6 +23,9 @@ pub struct SaltedHash {
     method: Method,
     salt: Vec<u8>,
     hash: Vec<u8>,
+    /// Whether it has a format of `mosquitto_passwd` instead, with SHA-512 and padded base64:
+    /// `$7$iterations$salt$hash` for PBKDF2, or `$6$salt$hash` for a digest of password and salt.
+    pub(super) is_of_mosquitto: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
@@ -75,6 +80,15 @@ impl Digest {
     }
 }
 
+impl Method {
+    /// Parses `iterations$rest`.
+    fn parse_pbkdf2(text: &str) -> Option<(Self, &str)> {
+        let (iterations, rest) = text.split_once('$')?;
+        let iterations = number(iterations).filter(|count| *count <= PBKDF2_ITERATIONS_MAX)?;
+        Some((Self::Pbkdf2(NonZeroU32::new(iterations)?), rest))
+    }
+}
+
 impl SaltedHash {
     /// Hashes salt and password with SHA-256.
     pub(super) fn sha256(password: &[u8], salt: &[u8]) -> Self {
@@ -83,12 +97,21 @@ impl SaltedHash {
             method: Method::Prefix,
             salt: salt.to_vec(),
             hash: Digest::Sha256.of(salt, password),
+            is_of_mosquitto: false,
         }
     }
 
     /// Parses a hash. `None`: the text begins like none of these formats.
     pub(super) fn parse(text: &str) -> Option<Result<Self, &'static str>> {
         let (kind, rest) = text.strip_prefix('$')?.split_once('$')?;
+        if kind == "6" {
+            return Some(Self::of_mosquitto(Method::Suffix, rest).ok_or("invalid $6$ hash"));
+        }
+        if kind == "7" {
+            let parsed =
+                Method::parse_pbkdf2(rest).and_then(|(method, rest)| Self::of_mosquitto(method, rest));
+            return Some(parsed.ok_or("invalid $7$ hash, or its cost is too high"));
+        }
         if let Some(name) = kind.strip_prefix("pbkdf2-") {
             let problem = "invalid PBKDF2 hash: its digest is unknown, or its length or cost is out of range";
             return Some(Self::parse_pbkdf2(name, rest).ok_or(problem));
@@ -108,9 +131,8 @@ impl SaltedHash {
     fn parse_pbkdf2(name: &str, rest: &str) -> Option<Self> {
         let is_named = |digest: &Digest| digest.name() == name && digest.pbkdf2().is_some();
         let digest = Digest::ALL.into_iter().find(is_named)?;
-        let (iterations, rest) = rest.split_once('$')?;
-        let iterations = number(iterations).filter(|count| *count <= PBKDF2_ITERATIONS_MAX)?;
-        let parsed = Self::with_values(digest, Method::Pbkdf2(NonZeroU32::new(iterations)?), rest)?;
+        let (method, rest) = Method::parse_pbkdf2(rest)?;
+        let parsed = Self::with_values(digest, method, rest)?;
         DERIVED_BYTES.contains(&parsed.hash.len()).then_some(parsed)
     }
 
@@ -122,6 +144,20 @@ impl SaltedHash {
             method,
             salt,
             hash,
+            is_of_mosquitto: false,
+        })
+    }
+
+    fn of_mosquitto(method: Method, text: &str) -> Option<Self> {
+        let [salt, hash] = split(text)?;
+        let (salt, hash) = (decode(salt)?, decode(hash)?);
+        let is_fit = (1..=SALT_BYTES_MAX).contains(&salt.len()) && hash.len() == 64;
+        is_fit.then_some(Self {
+            digest: Digest::Sha512,
+            method,
+            salt,
+            hash,
+            is_of_mosquitto: true,
         })
     }
 
@@ -150,6 +186,13 @@ impl SaltedHash {
 
 impl fmt::Display for SaltedHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_of_mosquitto {
+            let (salt, hash) = (encode(&self.salt), encode(&self.hash));
+            return match self.method {
+                Method::Pbkdf2(iterations) => write!(f, "$7${iterations}${salt}${hash}"),
+                _ => write!(f, "$6${salt}${hash}"),
+            };
+        }
         let name = self.digest.name();
         match self.method {
             Method::Prefix => write!(f, "${name}"),
