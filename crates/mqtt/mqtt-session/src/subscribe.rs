@@ -65,12 +65,6 @@ impl SubscribeRequest {
     }
 }
 
-/// The reason for refusing a valid filter.
-enum Refused {
-    Unavailable(ReasonCode),
-    TooDeep,
-}
-
 pub(crate) fn check(
     packet: Subscribe,
     limits: &ServerLimits,
@@ -103,14 +97,10 @@ pub(crate) fn check(
             return Err(ProtocolError::violation("No Local on a shared subscription"));
         }
         entries.push(match check_filter(&filter, limits) {
-            Err(Refused::Unavailable(reason_code)) => {
+            Err(reason_code) => {
+                too_deep += usize::from(reason_code == ReasonCode::TopicFilterInvalid);
                 first_refused.get_or_insert((name, reason_code));
                 Err(reason_code)
-            }
-            Err(Refused::TooDeep) => {
-                too_deep += 1;
-                first_refused.get_or_insert((name, ReasonCode::TopicFilterInvalid));
-                Err(ReasonCode::TopicFilterInvalid)
             }
             Ok(()) => Ok(Subscription {
                 options: options_of(options, &filter, limits, is_bridge),
@@ -151,18 +141,17 @@ fn parse(name: &ByteString) -> Result<SubscriptionFilter, ProtocolError> {
     })
 }
 
-fn check_filter(filter: &SubscriptionFilter, limits: &ServerLimits) -> Result<(), Refused> {
+/// Refuses a valid filter that uses a disabled feature, or has too many levels.
+fn check_filter(filter: &SubscriptionFilter, limits: &ServerLimits) -> Result<(), ReasonCode> {
     let plain = filter.filter();
     if filter.share().is_some() && !limits.shared_subscription_available {
-        return Err(Refused::Unavailable(ReasonCode::SharedSubscriptionsNotSupported));
+        return Err(ReasonCode::SharedSubscriptionsNotSupported);
     }
     if plain.has_wildcards() && !limits.wildcard_subscription_available {
-        return Err(Refused::Unavailable(
-            ReasonCode::WildcardSubscriptionsNotSupported,
-        ));
+        return Err(ReasonCode::WildcardSubscriptionsNotSupported);
     }
     match plain.levels() > limits.topic_levels_max {
-        true => Err(Refused::TooDeep),
+        true => Err(ReasonCode::TopicFilterInvalid),
         false => Ok(()),
     }
 }
