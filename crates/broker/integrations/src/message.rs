@@ -68,29 +68,26 @@ impl Message {
     /// The error has the record, which is damaged.
     pub(crate) fn new(origin: Origin, offset: u64, record: StreamRecord) -> Result<Self, StreamRecord> {
         match cluster::publication_of(&record) {
-            Ok(publication) => Ok(Self {
-                publication,
-                record,
-                offset,
-                key: None,
-                tenant: cluster::TenantKey::NONE,
-                is_superseded: AtomicBool::new(false),
-                origin,
-            }),
+            Ok(publication) => Ok(Self::of_parts(origin, offset, record, publication)),
             Err(_) => Err(record),
         }
     }
 
     /// A message that is in no backlog.
     pub(crate) fn unstored(publication: Publication, offset: u64, now_ms: u64) -> Self {
+        let record = cluster::record_of(&publication, now_ms);
+        Self::of_parts(Origin::default(), offset, record, publication)
+    }
+
+    fn of_parts(origin: Origin, offset: u64, record: StreamRecord, publication: Publication) -> Self {
         Self {
-            record: cluster::record_of(&publication, now_ms),
+            record,
             publication,
             offset,
             key: None,
             tenant: cluster::TenantKey::NONE,
             is_superseded: AtomicBool::new(false),
-            origin: Origin::default(),
+            origin,
         }
     }
 

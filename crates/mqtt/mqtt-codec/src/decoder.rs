@@ -81,9 +81,7 @@ impl Decoder {
         Self {
             role: Role::Client,
             version: Some(version),
-            limits,
-            needed: 0,
-            failed: None,
+            ..Self::server(limits)
         }
     }
 

@@ -44,12 +44,7 @@ pub struct MessageProperties {
 impl Publication {
     /// Creates a message without properties.
     pub fn new(topic: TopicName, payload: Bytes) -> Self {
-        Self {
-            topic,
-            properties: Bytes::new(),
-            payload,
-            message_expiry_interval: None,
-        }
+        Self::with_properties(topic, Bytes::new(), None, payload)
     }
 
     /// Creates a message from stored parts. `properties` is the result of

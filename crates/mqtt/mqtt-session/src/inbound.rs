@@ -52,7 +52,7 @@ pub(crate) enum PublishStatus {
     Overrun,
 }
 
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(crate) struct Inbound {
     receive_maximum: u16,
     /// Sum of the `copies` in `unreleased`.
@@ -84,12 +84,8 @@ impl Inbound {
         Self {
             receive_maximum,
             unreleased_bytes_max,
-            pending: VecDeque::new(),
-            pending_qos_1: 0,
-            copies: 0,
-            unreleased: BTreeMap::new(),
-            unreleased_bytes: 0,
             earlier: (!earlier.is_empty()).then(|| Box::new(EarlierIds(earlier))),
+            ..Self::default()
         }
     }
 

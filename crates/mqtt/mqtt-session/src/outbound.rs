@@ -130,7 +130,7 @@ pub(crate) enum DeliveryStage {
 }
 
 /// Deliveries that the client has not finished, within its send quota.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(crate) struct Outbound {
     /// It never exceeds the client's Receive Maximum. [MQTT-3.3.4-9]
     pub(crate) window: SendWindow,
@@ -169,16 +169,8 @@ impl Outbound {
         Self {
             window,
             base: first_sequence,
-            stages: VecDeque::new(),
-            apart: None,
-            in_flight: 0,
-            storing: VecDeque::new(),
             durable,
-            finished: Vec::new(),
-            shared: VecDeque::new(),
-            lent: None,
-            queue: VecDeque::new(),
-            queue_bytes: 0,
+            ..Self::default()
         }
     }
 

@@ -11,7 +11,7 @@ const PAUSE_MIN_MS: u64 = 100;
 const PAUSE_DIVISOR: u64 = 4;
 
 /// State of the circuit breaker. Times are in milliseconds since 1970.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct CircuitBreaker {
     failures_max: u32,
     pause_max_ms: u64,
@@ -30,10 +30,7 @@ impl CircuitBreaker {
         Self {
             failures_max,
             pause_max_ms,
-            failures: 0,
-            failed_users: HashSet::default(),
-            next_try_ms: None,
-            opened_ms: 0,
+            ..Self::default()
         }
     }
 
