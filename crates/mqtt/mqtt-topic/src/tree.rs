@@ -43,6 +43,11 @@ impl<V> Node<V> {
         }
     }
 
+    /// The place for the value of the filter that ends here, or that continues with `#`.
+    fn slot(&mut self, multi: bool) -> &mut Option<V> {
+        if multi { &mut self.multi } else { &mut self.value }
+    }
+
     fn is_unused(&self) -> bool {
         self.children == 0 && self.plus == NONE && self.value.is_none() && self.multi.is_none()
     }
@@ -106,12 +111,7 @@ impl<V> FilterTree<V> {
     /// The value of a filter, for changing it.
     pub fn get_mut(&mut self, filter: &TopicFilter) -> Option<&mut V> {
         let (node, multi) = self.find(filter)?;
-        let node = &mut self.nodes[node as usize];
-        if multi {
-            node.multi.as_mut()
-        } else {
-            node.value.as_mut()
-        }
+        self.nodes[node as usize].slot(multi).as_mut()
     }
 
     /// Returns the value of a filter, and inserts the result of `make` if there is none.
@@ -121,8 +121,7 @@ impl<V> FilterTree<V> {
         for level in path {
             node = self.step(node, level);
         }
-        let node = &mut self.nodes[node as usize];
-        let slot = if multi { &mut node.multi } else { &mut node.value };
+        let slot = self.nodes[node as usize].slot(multi);
         if slot.is_none() {
             self.len += 1;
         }
@@ -132,12 +131,7 @@ impl<V> FilterTree<V> {
     /// Removes a filter and returns its value. Nodes that no other filter needs are freed.
     pub fn remove(&mut self, filter: &TopicFilter) -> Option<V> {
         let (place, multi) = self.find(filter)?;
-        let node = &mut self.nodes[place as usize];
-        let value = if multi {
-            node.multi.take()
-        } else {
-            node.value.take()
-        }?;
+        let value = self.nodes[place as usize].slot(multi).take()?;
         self.len -= 1;
         self.prune(place);
         if self.len == 0 && self.nodes.len() > KEPT_SLOTS_MAX {
@@ -277,10 +271,7 @@ impl<V> FilterTree<V> {
 
     fn prune(&mut self, mut place: u32) {
         while place != ROOT && self.nodes[place as usize].is_unused() {
-            let (parent, level) = (
-                self.nodes[place as usize].parent,
-                self.nodes[place as usize].level,
-            );
+            let Node { parent, level, .. } = self.nodes[place as usize];
             if level == NONE {
                 self.nodes[parent as usize].plus = NONE;
             } else {
