@@ -61,11 +61,7 @@ fn network(address: IpAddr) -> u128 {
 }
 
 fn cut(name: &str) -> String {
-    let mut end = name.len().min(64);
-    while !name.is_char_boundary(end) {
-        end -= 1;
-    }
-    name[..end].to_owned()
+    name[..name.floor_char_boundary(64)].to_owned()
 }
 
 /// Failures by key. Times are relative to any fixed moment and never decrease.
@@ -98,12 +94,9 @@ impl Backoff {
 
     /// The remaining back-off of a key; zero if it may try now.
     pub fn wait(&self, key: &Key, now: Duration) -> Duration {
-        let Some(failures) = self.failures.get(key) else {
+        let Some(failures) = self.recent(key, now) else {
             return Duration::ZERO;
         };
-        if now.saturating_sub(failures.last) >= self.patience.forget_after {
-            return Duration::ZERO;
-        }
         let until = failures.last + self.penalty(failures.count);
         until.saturating_sub(now)
     }
@@ -111,9 +104,7 @@ impl Backoff {
     /// The number of parallel attempts that could all fail without any of them having to wait. At
     /// least one.
     pub fn parallel_attempts(&self, key: &Key, now: Duration) -> u32 {
-        let is_recent = |failures: &&Failures| now.saturating_sub(failures.last) < self.patience.forget_after;
-        let failures = self.failures.get(key).filter(is_recent);
-        let count = failures.map_or(0, |failures| failures.count);
+        let count = self.recent(key, now).map_or(0, |failures| failures.count);
         let free = self.patience.free_failures.saturating_add(1);
         free.saturating_sub(count).max(1)
     }
@@ -121,26 +112,19 @@ impl Backoff {
     /// Counts a failure.
     pub fn failed(&mut self, key: Key, now: Duration) {
         self.forget_old(now);
-        let before = self.failures.get(&key).map_or(0, |failures| failures.count);
-        self.note(key, before.saturating_add(1), now);
-    }
-
-    fn note(&mut self, key: Key, count: u32, now: Duration) {
-        self.remove(&key);
+        let before = self.remove(&key).map_or(0, |failures| failures.count);
         if self.failures.len() >= self.patience.keys_max {
             self.remove_oldest();
         }
         let number = self.next_number;
         self.next_number += 1;
         self.by_age.insert((now, number), key.clone());
-        self.failures.insert(
-            key,
-            Failures {
-                count,
-                last: now,
-                number,
-            },
-        );
+        let failures = Failures {
+            count: before.saturating_add(1),
+            last: now,
+            number,
+        };
+        self.failures.insert(key, failures);
     }
 
     /// Forgets the failures of a key.
@@ -150,8 +134,12 @@ impl Backoff {
 
     /// Whether the key has a failure that is not forgotten.
     pub fn has_failed(&self, key: &Key, now: Duration) -> bool {
+        self.recent(key, now).is_some()
+    }
+
+    fn recent(&self, key: &Key, now: Duration) -> Option<&Failures> {
         let failures = self.failures.get(key);
-        failures.is_some_and(|failures| now.saturating_sub(failures.last) < self.patience.forget_after)
+        failures.filter(|failures| now.saturating_sub(failures.last) < self.patience.forget_after)
     }
 
     /// Number of keys in the table.
