@@ -95,17 +95,21 @@ impl Certificate {
     /// # Errors
     /// There is more than one name, or the name is empty or has control characters.
     pub fn unique_name(&self, source: CertificateName) -> Result<Option<&str>, AmbiguousName> {
-        let names = match source {
-            CertificateName::CommonName => self.common_names.as_slice(),
+        match self.names(source) {
+            [] => Ok(None),
+            [name] if !name.is_empty() && !name.contains(char::is_control) => Ok(Some(name)),
+            _ => Err(AmbiguousName),
+        }
+    }
+
+    /// All names from this source.
+    pub(crate) fn names(&self, source: CertificateName) -> &[String] {
+        match source {
+            CertificateName::CommonName => &self.common_names,
             CertificateName::Dns => &self.dns_names,
             CertificateName::Email => &self.emails,
             CertificateName::Uri => &self.uris,
             CertificateName::Fingerprint => self.fingerprint.as_slice(),
-        };
-        match names {
-            [] => Ok(None),
-            [name] if !name.is_empty() && !name.contains(char::is_control) => Ok(Some(name)),
-            _ => Err(AmbiguousName),
         }
     }
 }

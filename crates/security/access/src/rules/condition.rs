@@ -1,7 +1,7 @@
 //! Conditions of access rules.
 
 use super::lookup::{Lookup, Place};
-use crate::{Cidr, Principal};
+use crate::{CertificateName, Cidr, CidrError, Principal};
 
 /// Keys of conditions, except `claim.NAME`.
 const KEYS: [&str; 10] = [
@@ -41,11 +41,8 @@ pub(super) enum Condition {
         name: String,
         value: String,
     },
-    CommonName(String),
-    Dns(String),
-    Email(String),
-    Uri(String),
-    Fingerprint(String),
+    /// A name in the certificate.
+    Name(CertificateName, String),
     /// A certificate that the listener has accepted after its end.
     Expired,
 }
@@ -53,8 +50,6 @@ pub(super) enum Condition {
 impl Condition {
     pub(super) fn holds(&self, principal: &Principal, groups: &[&str]) -> bool {
         let certificate = principal.certificate.as_ref();
-        let list =
-            |names: Option<&Vec<String>>, name: &String| names.is_some_and(|names| names.contains(name));
         match self {
             Self::User(user) => principal.user.as_ref() == Some(user),
             Self::AnyUser => principal.user.is_some(),
@@ -67,16 +62,10 @@ impl Condition {
             Self::Address(block) => block.contains(principal.address),
             Self::Claim { name, value } => match principal.stored_claim(name) {
                 Some(stored) => stored.since_ms(value).is_some(),
-                None => list(principal.claims.get(name), value),
+                None => principal.claims.get(name).is_some_and(|all| all.contains(value)),
             },
-            Self::CommonName(name) => list(certificate.map(|found| &found.common_names), name),
-            Self::Dns(name) => list(certificate.map(|found| &found.dns_names), name),
-            Self::Email(name) => list(certificate.map(|found| &found.emails), name),
-            Self::Uri(name) => list(certificate.map(|found| &found.uris), name),
+            Self::Name(source, name) => certificate.is_some_and(|found| found.names(*source).contains(name)),
             Self::Expired => certificate.is_some_and(|found| found.is_expired),
-            Self::Fingerprint(name) => {
-                certificate.is_some_and(|found| found.fingerprint.as_ref() == Some(name))
-            }
         }
     }
 
@@ -155,16 +144,15 @@ impl Condition {
             "client" => Self::Client(value),
             "tenant" => Self::Tenant(value),
             "group" => Self::Group(value),
-            "address" => Self::Address(
-                value
-                    .parse()
-                    .map_err(|error: crate::CidrError| error.to_string())?,
+            "address" => Self::Address(value.parse().map_err(|error: CidrError| error.to_string())?),
+            "cn" => Self::Name(CertificateName::CommonName, value),
+            "dns" => Self::Name(CertificateName::Dns, value),
+            "email" => Self::Name(CertificateName::Email, value),
+            "uri" => Self::Name(CertificateName::Uri, value),
+            "fingerprint" => Self::Name(
+                CertificateName::Fingerprint,
+                value.to_ascii_lowercase().replace(':', ""),
             ),
-            "cn" => Self::CommonName(value),
-            "dns" => Self::Dns(value),
-            "email" => Self::Email(value),
-            "uri" => Self::Uri(value),
-            "fingerprint" => Self::Fingerprint(value.to_ascii_lowercase().replace(':', "")),
             _ => {
                 return Err(format!(
                     "`{key}` is not a condition: use user, client, tenant, group, address, claim.NAME, cn, dns, email, uri, \
