@@ -3,7 +3,7 @@
 use mqtt_topic::TopicFilter;
 
 use super::condition::Condition;
-use super::template::{Part, Template};
+use super::template::{Part, Template, joined};
 use super::{Action, Rule, Rules};
 
 impl Rules {
@@ -52,17 +52,12 @@ fn comparable(template: &Template) -> Option<TopicFilter> {
         Template::Fixed(filter) => return Some(filter.clone()),
         Template::Places(levels) => levels,
     };
-    let text = |part: &Part| match part {
-        Part::Text(text) => text.clone(),
+    let text = joined(levels, |part| match part {
         // The name of a claim may contain slashes and wildcards.
         Part::Claim(name) => format!("<${{{:?}}}>", name.as_bytes()),
         other => format!("<${{{other:?}}}>"),
-    };
-    let levels: Vec<String> = levels
-        .iter()
-        .map(|parts| parts.iter().map(text).collect())
-        .collect();
-    TopicFilter::parse(levels.join("/").into()).ok()
+    });
+    TopicFilter::parse(text.into()).ok()
 }
 
 #[cfg(test)]

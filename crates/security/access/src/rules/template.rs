@@ -77,9 +77,8 @@ impl Template {
             }
         }
         levels.push(level);
-        let template = Self::Places(levels);
         // If this filter is valid, it is valid with any name without special characters.
-        let example = template.example();
+        let example = joined(&levels, |_| "x".to_owned());
         let filter = TopicFilter::parse(ByteString::from(example))
             .map_err(|error| format!("`{text}` is not a topic filter: {error}"))?;
         if filter.as_str().starts_with("$share/") {
@@ -87,8 +86,9 @@ impl Template {
                 "`{text}`: leave out `$share/NAME/`, because rules also apply to shared subscriptions"
             ));
         }
-        Ok(if template.has_places() {
-            template
+        let has_places = levels.iter().flatten().any(|part| !matches!(part, Part::Text(_)));
+        Ok(if has_places {
+            Self::Places(levels)
         } else {
             Self::Fixed(filter)
         })
@@ -178,30 +178,16 @@ impl Template {
         let widened = Self::Places(levels.iter().map(any).collect());
         Some((widened.fill(principal, effect, &[])?.0, false))
     }
+}
 
-    fn has_places(&self) -> bool {
-        match self {
-            Self::Fixed(_) => false,
-            Self::Places(levels) => levels.iter().flatten().any(|part| !matches!(part, Part::Text(_))),
-        }
-    }
-
-    /// The filter with `x` in place of each placeholder.
-    fn example(&self) -> String {
-        match self {
-            Self::Fixed(filter) => filter.to_string(),
-            Self::Places(levels) => {
-                let level = |parts: &Vec<Part>| -> String {
-                    let text = |part: &Part| match part {
-                        Part::Text(text) => text.clone(),
-                        _ => "x".to_owned(),
-                    };
-                    parts.iter().map(text).collect()
-                };
-                levels.iter().map(level).collect::<Vec<_>>().join("/")
-            }
-        }
-    }
+/// The text of a filter, with the result of `stand_in` in place of each placeholder.
+pub(super) fn joined(levels: &[Vec<Part>], stand_in: impl Fn(&Part) -> String) -> String {
+    let text = |part: &Part| match part {
+        Part::Text(text) => text.clone(),
+        placeholder => stand_in(placeholder),
+    };
+    let level = |parts: &Vec<Part>| parts.iter().map(text).collect::<String>();
+    levels.iter().map(level).collect::<Vec<_>>().join("/")
 }
 
 fn text_part(text: &str) -> Part {
@@ -486,7 +472,13 @@ mod tests {
         ] {
             assert!(Template::parse(text, Style::Own).is_err(), "{text}");
         }
-        assert!(Template::parse("a/${user}", Style::Mosquitto).is_ok_and(|template| !template.has_places()));
-        assert!(Template::parse("a/%u", Style::Literal).is_ok_and(|template| !template.has_places()));
+        assert!(
+            Template::parse("a/${user}", Style::Mosquitto)
+                .is_ok_and(|template| matches!(template, Template::Fixed(_)))
+        );
+        assert!(
+            Template::parse("a/%u", Style::Literal)
+                .is_ok_and(|template| matches!(template, Template::Fixed(_)))
+        );
     }
 }
