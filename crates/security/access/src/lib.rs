@@ -45,10 +45,31 @@ impl LineError {
         messages.join("; ")
     }
 
+    /// Calls `read` with the number and the trimmed text of each line that is not blank or a
+    /// comment, and collects its errors.
+    pub(crate) fn of_lines<E: Into<String>>(
+        text: &str,
+        mut read: impl FnMut(usize, &str) -> Result<(), E>,
+    ) -> Vec<Self> {
+        let mut errors = Vec::new();
+        for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !is_comment(line)) {
+            if let Err(message) = read(number, line.trim()) {
+                errors.push(Self::new(number, message));
+            }
+        }
+        errors
+    }
+
     pub(crate) fn new(line: usize, message: impl Into<String>) -> Self {
         Self {
             line,
             message: message.into(),
         }
     }
+}
+
+/// Whether a line of a file is blank or a comment.
+fn is_comment(line: &str) -> bool {
+    let line = line.trim_start();
+    line.is_empty() || line.starts_with('#')
 }

@@ -4,8 +4,8 @@ use aws_lc_rs::{digest, hmac};
 use hash_maps::{HashMap, HashMapExt};
 
 use super::hash::{ArgonCost, PasswordHash};
-use crate::LineError;
 use crate::scram::Verifier;
+use crate::{LineError, is_comment};
 
 /// Maximum size of a password file in bytes.
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -67,15 +67,7 @@ impl PasswordFile {
             return Err(vec![LineError::new(1, "the file is larger than 64 MiB")]);
         }
         let mut users: HashMap<String, Entry> = HashMap::new();
-        let mut errors = Vec::new();
-        for (index, line) in text.lines().enumerate() {
-            if is_comment(line) {
-                continue;
-            }
-            if let Err(message) = read_line(line, &mut users) {
-                errors.push(LineError::new(index + 1, message));
-            }
-        }
+        let errors = LineError::of_lines(text, |_, line| read_line(line, &mut users));
         if !errors.is_empty() {
             return Err(errors);
         }
@@ -307,11 +299,6 @@ fn place(text: &[u8]) -> u64 {
 /// The first eight bytes of a tag as a number.
 fn number(tag: &[u8]) -> u64 {
     tag[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
-}
-
-pub(super) fn is_comment(line: &str) -> bool {
-    let line = line.trim_start();
-    line.is_empty() || line.starts_with('#')
 }
 
 fn read_line(line: &str, users: &mut HashMap<String, Entry>) -> Result<(), &'static str> {

@@ -3,7 +3,7 @@
 use hash_maps::HashMap;
 
 use super::PasswordHash;
-use super::file::is_comment;
+use crate::is_comment;
 
 /// A hash to be replaced by a stronger one.
 #[derive(Debug, Clone)]

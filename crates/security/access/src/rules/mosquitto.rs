@@ -20,36 +20,23 @@ enum Owner {
 }
 
 pub(super) fn parse(text: &str) -> Result<Rules, Vec<LineError>> {
-    let mut errors = Vec::new();
     let mut found: Vec<(Owner, Rule)> = Vec::new();
     let mut owner = Owner::Anonymous;
-    for (index, line) in text.lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+    let mut errors = LineError::of_lines(text, |number, line| {
         let (word, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
-        let rest = rest.trim();
-        let read = match (word, rest) {
-            (_, "") => Err(format!("`{word}` has no value")),
-            ("user", name) => {
-                owner = Owner::User(name.to_owned());
-                Ok(())
+        match (word, rest.trim()) {
+            (_, "") => return Err(format!("`{word}` has no value")),
+            ("user", name) => owner = Owner::User(name.to_owned()),
+            ("topic", rest) => found.push(read_rule(number, rest, Style::Literal, owner.clone())?),
+            ("pattern", rest) => found.push(read_rule(number, rest, Style::Mosquitto, Owner::Pattern)?),
+            _ => {
+                return Err(format!(
+                    "unknown keyword `{word}`: expected user, topic or pattern"
+                ));
             }
-            ("topic", rest) => {
-                read_rule(index + 1, rest, Style::Literal, owner.clone()).map(|rule| found.push(rule))
-            }
-            ("pattern", rest) => {
-                read_rule(index + 1, rest, Style::Mosquitto, Owner::Pattern).map(|rule| found.push(rule))
-            }
-            _ => Err(format!(
-                "unknown keyword `{word}`: expected user, topic or pattern"
-            )),
-        };
-        if let Err(message) = read {
-            errors.push(LineError::new(index + 1, message));
         }
-    }
+        Ok(())
+    });
     if found.len() > RULES_MAX {
         errors.push(LineError::new(1, format!("more than {RULES_MAX} rules")));
     }

@@ -8,16 +8,7 @@ use crate::LineError;
 
 pub(super) fn parse(text: &str) -> Result<Rules, Vec<LineError>> {
     let mut rules = Rules::default();
-    let mut errors = Vec::new();
-    for (index, line) in text.lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        if let Err(message) = words(line).and_then(|words| read_line(index + 1, &words, &mut rules)) {
-            errors.push(LineError::new(index + 1, message));
-        }
-    }
+    let errors = LineError::of_lines(text, |number, line| read_line(number, &words(line)?, &mut rules));
     if errors.is_empty() { Ok(rules) } else { Err(errors) }
 }
 
