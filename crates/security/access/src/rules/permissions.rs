@@ -250,11 +250,7 @@ impl Permissions {
     }
 
     /// Whether the client may subscribe to a filter with this QoS.
-    pub fn may_subscribe_at(&self, filter: &TopicFilter, qos: u8) -> bool {
-        self.subscribe_at(filter, qos).is_allowed
-    }
-
-    /// The same, with the deciding rule.
+    /// The verdict names the deciding rule.
     pub fn subscribe_at(&self, filter: &TopicFilter, qos: u8) -> Verdict {
         self.subscribe_in(mode(qos, false), Effect::Allow, filter)
     }

@@ -290,7 +290,7 @@ mod tests {
         for qos in 0..=2 {
             assert_eq!(client.publish_as(&topic("t"), qos, false).is_allowed, qos < 2);
             assert!(!client.publish_as(&topic("t"), qos, true).is_allowed);
-            assert_eq!(client.may_subscribe_at(&filter("t"), qos), qos < 2);
+            assert_eq!(client.subscribe_at(&filter("t"), qos).is_allowed, qos < 2);
         }
         assert!(client.may_publish(&topic("t")) && client.may_receive(&topic("t")));
         assert!(
