@@ -1,4 +1,4 @@
-//! The copies of a message for a client whose subscriptions overlap.
+//! Filters that overlap, and the copies of a message for a client that has such subscriptions.
 
 /// With more identifiers, a client gets a single copy. Otherwise it could multiply each message at will.
 const COPIES_MAX: usize = 32;
@@ -13,6 +13,19 @@ pub fn copies_per_identifier(identifiers: &[u32]) -> Vec<&[u32]> {
     copies.sort_unstable();
     copies.dedup();
     copies
+}
+
+/// Whether a topic can match both filters, if wildcards also match a first level with `$`.
+pub fn levels_overlap(one: &str, other: &str) -> bool {
+    let mut one = one.split('/');
+    let mut other = other.split('/');
+    loop {
+        match (one.next(), other.next()) {
+            (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
+            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
+            _ => return false,
+        }
+    }
 }
 
 #[cfg(test)]

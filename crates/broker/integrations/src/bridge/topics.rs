@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use config::Integration;
 use mqtt_codec::Publication;
-use mqtt_topic::{SubscriptionFilter, TopicName};
+use mqtt_topic::{SubscriptionFilter, TopicName, levels_overlap};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use crate::definition::Mistake;
@@ -72,7 +72,7 @@ impl Topics {
             topics
                 .sent
                 .iter()
-                .any(|sent| overlap(sent, filter.filter().as_str()))
+                .any(|sent| levels_overlap(sent, filter.filter().as_str()))
         }) {
             if filter.share().is_some() {
                 let filter = filter.filter().as_str();
@@ -104,7 +104,9 @@ impl Topics {
 
     /// Whether the bridge may send messages to a remote topic.
     pub(super) fn may_send_to(&self, topic: &TopicName) -> bool {
-        self.sent.iter().any(|filter| overlap(filter, topic.as_str()))
+        self.sent
+            .iter()
+            .any(|filter| levels_overlap(filter, topic.as_str()))
     }
 
     /// The number of filters of `subscribe` that match a remote topic.
@@ -171,7 +173,7 @@ impl Topics {
             return vec![format!("{levels}#")];
         }
         let is_partly_below =
-            |local: &String| !filter.starts_with(local) && overlap(filter, &format!("{local}#"));
+            |local: &String| !filter.starts_with(local) && levels_overlap(filter, &format!("{local}#"));
         let partial = self.prefixes.iter().filter(|(local, _)| is_partly_below(local));
         partial
             .map(|(_, remote)| format!("{remote}#"))
@@ -194,19 +196,6 @@ fn replace_prefix<'a>(topic: &str, pairs: impl Iterator<Item = (&'a String, &'a 
     {
         Some((old, new)) => format!("{new}{}", &topic[old.len()..]),
         None => topic.to_owned(),
-    }
-}
-
-/// Whether a topic can match both filters.
-pub(super) fn overlap(one: &str, other: &str) -> bool {
-    let mut one = one.split('/');
-    let mut other = other.split('/');
-    loop {
-        match (one.next(), other.next()) {
-            (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
-            (Some(one), Some(other)) if one == other || one == "+" || other == "+" => {}
-            _ => return false,
-        }
     }
 }
 

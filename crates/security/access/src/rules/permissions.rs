@@ -432,13 +432,5 @@ pub fn overlaps(one: &str, other: &str) -> bool {
     if (one.starts_with('$') && is_wild(other)) || (other.starts_with('$') && is_wild(one)) {
         return false;
     }
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
-    loop {
-        match (one.next(), other.next()) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some("+"), Some(_)) | (Some(_), Some("+")) => {}
-            (Some(one), Some(other)) if one == other => {}
-            _ => return false,
-        }
-    }
+    mqtt_topic::levels_overlap(one, other)
 }
