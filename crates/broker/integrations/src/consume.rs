@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::condition::When;
-use crate::definition::{Mistake, Open, or_default};
+use crate::definition::{Mistake, Open, mistake, or_default};
 use crate::failure::{Failure, Kind, Outcome};
 use crate::health::Source;
 use crate::inlet::Inlet;
@@ -93,10 +93,7 @@ pub struct Consumer {
 pub(crate) fn prepare(name: &str, entry: &Integration, log: Arc<dyn Log>) -> Result<Open, Mistake> {
     for (key, limit) in [("age_max", entry.age_max), ("expiry", entry.expiry)] {
         if limit == Some(TimeSpan::ZERO) {
-            return Err((
-                key,
-                "would skip every record: set a time such as \"1m\"".to_owned(),
-            ));
+            return mistake(key, "would skip every record: set a time such as \"1m\"");
         }
     }
     let consumer = Arc::new(Consumer {

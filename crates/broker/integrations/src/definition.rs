@@ -23,6 +23,11 @@ pub(crate) type Open = Box<dyn Fn() -> Box<dyn Target> + Send + Sync>;
 /// A mistake in an entry: its key, and a description.
 pub(crate) type Mistake = (&'static str, String);
 
+/// The error for a mistake in the key of an entry.
+pub(crate) fn mistake<T>(key: &'static str, text: impl Into<String>) -> Result<T, Mistake> {
+    Err((key, text.into()))
+}
+
 /// An integration that is ready to run.
 pub struct Definition {
     pub(crate) name: String,
@@ -229,13 +234,10 @@ fn refuse_stray_fields(entry: &Integration) -> Result<(), Mistake> {
         let has_items = entry.each.is_some() && matches!(key, "topic" | "body" | "columns");
         if !has_items && template.fields().any(Field::needs_item) {
             let message = "${item} and ${index} need `each`, and exist only in `topic`, `body` and `columns`";
-            return Err((key, message.to_owned()));
+            return mistake(key, message);
         }
         if entry.consume.is_empty() && template.fields().any(|field| *field == Field::Key) {
-            return Err((
-                key,
-                "${key} is the key of a record, and needs `consume`".to_owned(),
-            ));
+            return mistake(key, "${key} is the key of a record, and needs `consume`");
         }
     }
     Ok(())
@@ -248,7 +250,7 @@ use crate::kafka::prepare as prepare_kafka;
 fn prepare_kafka(_: &str, _: &Integration) -> Result<(String, Open), Mistake> {
     let advice = "this build has no Kafka: use a published build, or install cmake, g++, make and libssl-dev \
                   and run `cargo build --release -p flotilla --features kafka`";
-    Err(("kind", advice.to_owned()))
+    mistake("kind", advice)
 }
 
 /// A number of the configuration, where 0 stands for the default.

@@ -6,7 +6,7 @@ use config::Integration;
 use flotilla_client::net::TlsOptions;
 use rustls::ClientConfig;
 
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 
 /// The lines of a file with secrets, with their numbers. Empty lines are left out.
 pub(crate) fn lines(key: &'static str, file: &Path) -> Result<Vec<(usize, String)>, Mistake> {
@@ -15,7 +15,7 @@ pub(crate) fn lines(key: &'static str, file: &Path) -> Result<Vec<(usize, String
         .map(|(number, line)| (number, line.trim().to_owned()))
         .collect();
     if lines.is_empty() {
-        return Err((key, format!("{} is empty", file.display())));
+        return mistake(key, format!("{} is empty", file.display()));
     }
     Ok(lines)
 }
@@ -97,7 +97,7 @@ pub(crate) fn refuse_tls_keys(entry: &Integration, advice: &str) -> Result<(), M
         ("tls_server_name", entry.tls_server_name.is_some()),
     ];
     match keys.into_iter().find(|(_, is_set)| *is_set) {
-        Some((key, _)) => Err((key, format!("has no effect without TLS: {advice}"))),
+        Some((key, _)) => mistake(key, format!("has no effect without TLS: {advice}")),
         None => Ok(()),
     }
 }

@@ -11,7 +11,7 @@ use mqtt_topic::TopicName;
 
 use super::Dial;
 use super::topics::Topics;
-use crate::definition::{Mistake, or_default};
+use crate::definition::{Mistake, mistake, or_default};
 use crate::message::Message;
 use crate::secrets;
 use crate::target::BATCH_MESSAGES;
@@ -59,7 +59,7 @@ impl Settings {
 
     pub(super) fn of(name: &str, entry: &Integration) -> Result<Self, Mistake> {
         if entry.url.is_empty() {
-            return Err(("url", "is missing: add `url = \"mqtts://HOST\"`".to_owned()));
+            return mistake("url", "is missing: add `url = \"mqtts://HOST\"`");
         }
         let address =
             Address::parse(&entry.url, Defaults::default()).map_err(|error| ("url", error.to_string()))?;
@@ -76,10 +76,7 @@ impl Settings {
             .or(address.password.clone().map(Bytes::from));
         let username = entry.username.clone().or(address.username.clone());
         if username.is_none() && password.is_some() && version != ProtocolVersion::V5 {
-            return Err((
-                "username",
-                "is missing: a password needs it in MQTT 3.1.1".to_owned(),
-            ));
+            return mistake("username", "is missing: a password needs it in MQTT 3.1.1");
         }
         Ok(Self {
             name: name.to_owned(),
@@ -114,7 +111,7 @@ fn local_state_topic_of(name: &str, entry: &Integration) -> Result<String, Mista
         return Ok(topic);
     }
     let text = "must be a topic without wildcards, and outside of `$SYS`";
-    Err(("local_state_topic", text.to_owned()))
+    mistake("local_state_topic", text)
 }
 
 fn remote_of(address: Address, entry: &Integration) -> Result<Target, Mistake> {
@@ -129,16 +126,16 @@ fn remote_of(address: Address, entry: &Integration) -> Result<Target, Mistake> {
         .as_ref()
         .is_some_and(|name| !(1..=255).contains(&name.len()))
     {
-        return Err(("alpn", "must have 1 to 255 bytes".to_owned()));
+        return mistake("alpn", "must have 1 to 255 bytes");
     }
     let websocket_path = match (address.websocket, address.path.as_deref()) {
         (true, path) => Some(format!("/{}", path.unwrap_or("mqtt")).into()),
         (false, None | Some("")) => None,
         (false, Some(_)) => {
-            return Err((
+            return mistake(
                 "url",
-                "only `ws://` and `wss://` have a path: use `prefixes` for topics".to_owned(),
-            ));
+                "only `ws://` and `wss://` have a path: use `prefixes` for topics",
+            );
         }
     };
     Ok(Target {

@@ -7,7 +7,7 @@ use mqtt_codec::Publication;
 use mqtt_topic::{SubscriptionFilter, TopicName, levels_overlap};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 use crate::message::Message;
 use crate::template::{Field, Template, unescaped};
 
@@ -33,16 +33,16 @@ impl Topics {
         let mut remotes = BTreeSet::new();
         for (local, remote) in &entry.prefixes {
             if let Some(wrong) = [local, remote].into_iter().find(|prefix| !is_prefix(prefix)) {
-                return Err((
+                return mistake(
                     "prefixes",
                     format!("{wrong:?} is no prefix: end it with `/`, and leave out wildcards"),
-                ));
+                );
             }
             if !remotes.insert(remote) && !entry.subscribe.is_empty() {
-                return Err((
+                return mistake(
                     "prefixes",
                     format!("the remote prefix {remote:?} has two local ones: keep one"),
-                ));
+                );
             }
         }
         let template = entry.topic.as_deref().map(|text| {
@@ -76,10 +76,10 @@ impl Topics {
         }) {
             if filter.share().is_some() {
                 let filter = filter.filter().as_str();
-                return Err((
+                return mistake(
                     "subscribe",
                     format!("the shared subscription of {filter:?} would get the bridge's own messages back"),
-                ));
+                );
             }
             topics.may_loop = true;
         }

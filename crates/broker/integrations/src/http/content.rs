@@ -2,7 +2,7 @@
 
 use config::{BodyFormat, Integration};
 
-use crate::definition::{Mistake, or_default};
+use crate::definition::{Mistake, mistake, or_default};
 use crate::message::Message;
 use crate::target::BATCH_MESSAGES;
 use crate::template::{Body, Each, InfluxLine, write_envelope};
@@ -26,10 +26,7 @@ impl Form {
         let in_body = |message| ("body", message);
         Ok(match (&entry.body, entry.format) {
             (Some(_), BodyFormat::Raw) => {
-                return Err((
-                    "format",
-                    "has no effect beside `body`: remove one of them".to_owned(),
-                ));
+                return mistake("format", "has no effect beside `body`: remove one of them");
             }
             (None, BodyFormat::Influx) => {
                 return Err(in_body(
@@ -56,7 +53,6 @@ impl Content {
     pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
         let form = Form::of(entry)?;
         let has_lines = matches!(entry.format, BodyFormat::Ndjson | BodyFormat::Influx);
-        let mistake = |key, text: &str| Err((key, text.to_owned()));
         if entry.format == BodyFormat::Ndjson && !form.is_json() {
             return mistake("body", "has to be JSON for `format = \"ndjson\"`");
         }

@@ -18,7 +18,7 @@ use rustls::ClientConfig;
 use super::content::Content;
 use super::oauth::Provider;
 use super::signature;
-use crate::definition::{Mistake, or_default};
+use crate::definition::{Mistake, mistake, or_default};
 use crate::message::Message;
 use crate::secrets;
 use crate::template::{Field, Scope, Template, percent_encoded};
@@ -92,7 +92,7 @@ impl Endpoint {
             "POST" => Method::POST,
             "PUT" => Method::PUT,
             "PATCH" => Method::PATCH,
-            _ => return Err(("method", "must be POST, PUT or PATCH".to_owned())),
+            _ => return mistake("method", "must be POST, PUT or PATCH"),
         };
         let mut endpoint = Self {
             method,
@@ -277,17 +277,17 @@ fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
         .map(|file| secrets::line("token_file", file))
         .transpose()?;
     let login = match (&entry.username, secrets::password(entry)?) {
-        (None, Some(_)) => return Err(("username", "is missing: a password needs it".to_owned())),
+        (None, Some(_)) => return mistake("username", "is missing: a password needs it"),
         (None, None) => None,
         (Some(user), password) => Some(STANDARD.encode(format!("{user}:{}", password.unwrap_or_default()))),
     };
     let token = match (token, &entry.token_header) {
-        (None, Some(_)) => return Err(("token_file", "is missing: `token_header` needs it".to_owned())),
+        (None, Some(_)) => return mistake("token_file", "is missing: `token_header` needs it"),
         (Some(_), None) if login.is_some() => {
-            return Err((
+            return mistake(
                 "token_file",
-                "needs the same header as `username`: remove one of them".to_owned(),
-            ));
+                "needs the same header as `username`: remove one of them",
+            );
         }
         (Some(token), None) => Some((AUTHORIZATION, format!("Bearer {token}"))),
         (Some(token), Some(name)) => Some((
@@ -307,7 +307,7 @@ fn credentials(entry: &Integration) -> Result<HeaderMap, Mistake> {
     let mut headers = HeaderMap::new();
     for (name, value) in token.into_iter().chain(login) {
         let Ok(value) = value.parse() else {
-            return Err(("token_file", "has characters that no header may have".to_owned()));
+            return mistake("token_file", "has characters that no header may have");
         };
         headers.append(name, value);
     }

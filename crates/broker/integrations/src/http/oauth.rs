@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::HttpClient;
 use super::endpoint::parse_url;
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 use crate::failure::{Failure, Kind};
 use crate::pace::Backoff;
 use crate::secrets;
@@ -120,7 +120,6 @@ fn encoded(text: &str) -> String {
 
 impl Provider {
     pub(crate) fn of(entry: &Integration) -> Result<Option<Self>, Mistake> {
-        let mistake = |key, text: &str| Err((key, text.to_owned()));
         let (url, grant, login) = if let Some(file) = &entry.oauth_key_file {
             let has_bearer = entry.token_file.is_some() && entry.token_header.is_none();
             if has_bearer || secrets::password(entry)?.is_some() {

@@ -6,7 +6,7 @@ use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 use crate::message::Message;
 use crate::secrets;
 
@@ -27,7 +27,7 @@ pub(super) fn read_keys(file: &Path) -> Result<Vec<hmac::Key>, Mistake> {
         })
     });
     match keys.collect::<Result<Vec<_>, _>>()? {
-        keys if keys.is_empty() => Err(("secret_file", format!("{} has no key", file.display()))),
+        keys if keys.is_empty() => mistake("secret_file", format!("{} has no key", file.display())),
         keys => Ok(keys),
     }
 }

@@ -11,7 +11,7 @@ use rdkafka::error::KafkaError;
 use super::login::{OAuth, add_extensions};
 use super::observer::Observer;
 use super::producer::Producer;
-use crate::definition::{Mistake, or_default};
+use crate::definition::{Mistake, mistake, or_default};
 use crate::secrets;
 use crate::target::BATCH_MESSAGES;
 use crate::template::{Body, Template, body_of};
@@ -83,7 +83,7 @@ impl Settings {
             .keys()
             .any(|name| without_prefix(name) == CREATES_TOPICS);
         if sets_creation && topic.has_placeholders() {
-            return Err(("options", format!("{CREATES_TOPICS:?} cannot be changed")));
+            return mistake("options", format!("{CREATES_TOPICS:?} cannot be changed"));
         }
         let mut client = producer_config(entry, !topic.has_placeholders());
         let oauth = complete(entry, &mut client)?;
@@ -108,10 +108,7 @@ pub(super) fn complete(
     client: &mut ClientConfig,
 ) -> Result<Option<Arc<OAuth>>, Mistake> {
     if entry.servers.is_empty() {
-        return Err((
-            "servers",
-            "is missing: add `servers = [\"HOST:9092\"]`".to_owned(),
-        ));
+        return mistake("servers", "is missing: add `servers = [\"HOST:9092\"]`");
     }
     client
         .set("bootstrap.servers", entry.servers.join(","))
@@ -142,17 +139,17 @@ fn add_options(entry: &Integration, client: &mut ClientConfig) -> Result<(), Mis
             &FIXED_FOR_CONSUMER[..]
         };
         if fixed.contains(&name) {
-            return Err(("options", format!("{name:?} cannot be changed")));
+            return mistake("options", format!("{name:?} cannot be changed"));
         }
         let name = ALIASES
             .iter()
             .find(|pair| pair.contains(&name))
             .map_or(name, |pair| pair[0]);
         if given.contains(&name) {
-            return Err((
+            return mistake(
                 "options",
                 format!("{name:?} is also set under another name: remove one of them"),
-            ));
+            );
         }
         given.push(name);
         client.set(name, value);
@@ -247,12 +244,9 @@ fn add_security(entry: &Integration, has_oauth: bool, client: &mut ClientConfig)
             with_sasl
         }
         (Some(_), None) => {
-            return Err((
-                "password_file",
-                "is missing: `username` needs a password".to_owned(),
-            ));
+            return mistake("password_file", "is missing: `username` needs a password");
         }
-        (None, Some(_)) => return Err(("username", "is missing: a password needs it".to_owned())),
+        (None, Some(_)) => return mistake("username", "is missing: a password needs it"),
         (None, None) if has_tls => "ssl",
         (None, None) => "plaintext",
     };

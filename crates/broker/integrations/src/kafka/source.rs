@@ -15,7 +15,7 @@ use tracing::debug;
 
 use super::consumer::{Consumer, Subscription};
 use crate::consume::{self, Log, Partition, Polled, Reader, Record};
-use crate::definition::{Mistake, Open};
+use crate::definition::{Mistake, Open, mistake};
 use crate::failure::{Failure, Kind};
 use crate::health::{Health, Source};
 use crate::pace::Backoff;
@@ -32,7 +32,7 @@ const SURVEY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) fn prepare(name: &str, entry: &Integration) -> Result<Open, Mistake> {
     if entry.group.as_deref() == Some("") {
-        return Err(("group", "is empty: name a group, or remove this key".to_owned()));
+        return mistake("group", "is empty: name a group, or remove this key");
     }
     let topics = Topics {
         name: name.to_owned(),

@@ -7,7 +7,7 @@ use super::errors::failure_of;
 use super::schema::Schema;
 use super::statements::Statements;
 use super::value::ColumnValue;
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 use crate::failure::{Failure, Kind};
 use crate::message::Message;
 use crate::template::{Each, unescaped};
@@ -44,20 +44,17 @@ impl Table {
     pub(super) fn of(entry: &Integration) -> Result<Self, Mistake> {
         let parts: Vec<&str> = entry.table.split('.').collect();
         if parts.len() > 2 || parts.contains(&"") || entry.table.contains(['\0', '$']) {
-            return Err((
-                "table",
-                "write `TABLE` or `SCHEMA.TABLE`, without placeholders".to_owned(),
-            ));
+            return mistake("table", "write `TABLE` or `SCHEMA.TABLE`, without placeholders");
         }
         if entry.partial_updates && entry.on_conflict != OnConflict::Update {
-            return Err((
+            return mistake(
                 "partial_updates",
-                "needs `on_conflict = \"update\"`: add that, or remove this key".to_owned(),
-            ));
+                "needs `on_conflict = \"update\"`: add that, or remove this key",
+            );
         }
         let may_create = entry.columns.is_empty();
         if may_create && entry.each.is_some() {
-            return Err(("columns", "is missing: `each` needs it".to_owned()));
+            return mistake("columns", "is missing: `each` needs it");
         }
         let columns: Vec<(&str, &str)> = if may_create {
             DEFAULT_COLUMNS.map(|(name, _, value)| (name, value)).into()
@@ -71,7 +68,7 @@ impl Table {
             .into_iter()
             .map(|(name, value)| match ColumnValue::parse(value) {
                 Ok(template) => Ok((name.to_owned(), template)),
-                Err(message) => Err(("columns", format!("{name:?}: {message}"))),
+                Err(message) => mistake("columns", format!("{name:?}: {message}")),
             });
         Ok(Self {
             name: parts.into_iter().map(quoted).collect::<Vec<_>>().join("."),

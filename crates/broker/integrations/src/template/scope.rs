@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::path::{Path, elements};
 use super::{Field, Template};
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 use crate::message::Message;
 
 /// Most rows of one message, and most bytes in them. Each row may repeat the whole payload.
@@ -62,10 +62,10 @@ impl Each {
         {
             Some(Field::Json(path)) => Ok(Self(Some(path.clone()))),
             Some(Field::Payload) => Ok(Self(Some(Path::WHOLE))),
-            _ => Err((
+            _ => mistake(
                 "each",
-                "name a list in the payload, such as \"${payload.readings}\"".to_owned(),
-            )),
+                "name a list in the payload, such as \"${payload.readings}\"",
+            ),
         }
     }
 

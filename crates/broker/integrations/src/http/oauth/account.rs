@@ -12,7 +12,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 
-use crate::definition::Mistake;
+use crate::definition::{Mistake, mistake};
 
 /// Providers refuse assertions that last long.
 const ASSERTION_LIFETIME_S: u64 = 180;
@@ -36,22 +36,19 @@ impl Account {
         let google: Value = serde_json::from_str(&text).unwrap_or_default();
         let Some(key) = SigningKey::parse(google["private_key"].as_str().unwrap_or(&text)) else {
             let advice = "use a service account's JSON file, or unencrypted PEM with P-256 or RSA of at least 2048 bits";
-            return Err((
+            return mistake(
                 "oauth_key_file",
                 format!("{} has no usable private key: {advice}", file.display()),
-            ));
+            );
         };
         let Some(issuer) = entry.username.as_deref().or(google["client_email"].as_str()) else {
-            return Err((
-                "username",
-                "is missing: `oauth_key_file` needs it as the issuer".to_owned(),
-            ));
+            return mistake("username", "is missing: `oauth_key_file` needs it as the issuer");
         };
         let Some(token_url) = entry.oauth_url.as_deref().or(google["token_uri"].as_str()) else {
-            return Err((
+            return mistake(
                 "oauth_url",
-                "is missing: `oauth_key_file` names no token endpoint".to_owned(),
-            ));
+                "is missing: `oauth_key_file` names no token endpoint",
+            );
         };
         let mut header = json!({"typ": "JWT", "alg": key.algorithm()});
         if let Some(id) = google["private_key_id"].as_str() {
