@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::Form;
 use super::section::Value;
 
-/// Declares an enum whose variants are read and written as the given words.
-macro_rules! choice {
-    (
+/// Declares enums whose variants are read and written as the given words.
+macro_rules! choices {
+    ($(
         $(#[doc = $choice_doc:literal])*
         pub enum $choice:ident { $($(#[doc = $doc:literal])* $variant:ident = $word:literal,)* }
-    ) => {
+    )*) => {$(
         $(#[doc = $choice_doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
         pub enum $choice {
@@ -49,10 +49,10 @@ macro_rules! choice {
                 Some(format!("\"{self}\""))
             }
         }
-    };
+    )*};
 }
 
-choice! {
+choices! {
     /// Transport of a listener below MQTT.
     pub enum Protocol {
         /// MQTT over TCP.
@@ -63,6 +63,226 @@ choice! {
         Ws = "ws",
         /// MQTT over WebSocket over TLS.
         Wss = "wss",
+    }
+
+    /// Whether a proxy in front of a listener sends the client's address.
+    pub enum ProxyProtocol {
+        /// No proxy: a PROXY header is treated as invalid MQTT.
+        Off = "off",
+        /// Trusted addresses may send a header.
+        Optional = "optional",
+        /// Connections are accepted only from trusted addresses and with a header.
+        Required = "required",
+    }
+
+    /// Message that is dropped when a session's queue is full.
+    pub enum WhenFull {
+        /// The message that has waited longest.
+        DropOldest = "drop-oldest",
+        /// The new message.
+        DropNew = "drop-new",
+    }
+
+    /// Treatment of messages with text that MQTT allows a receiver to close its connection for.
+    pub enum ControlCharacters {
+        /// They are delivered with that text percent-encoded.
+        Encode = "encode",
+        /// They are delivered unchanged.
+        Allow = "allow",
+        /// They are refused.
+        Refuse = "refuse",
+    }
+
+    /// Selection of the shared subscription member that gets the next message.
+    pub enum SharedStrategy {
+        /// Each member in turn.
+        RoundRobin = "round-robin",
+        /// A random member.
+        Random = "random",
+        /// The same member as long as it can take messages.
+        Sticky = "sticky",
+        /// The same member for all messages of a publisher.
+        HashClient = "hash-client",
+        /// The same member for all messages of a topic.
+        HashTopic = "hash-topic",
+    }
+
+    /// Durability that a stored message has reached when the publisher gets its acknowledgement.
+    pub enum AckLevel {
+        /// Synced to disk by a majority of the replicas.
+        QuorumSynced = "quorum-synced",
+        /// Received by a majority of the replicas, possibly only in memory.
+        Quorum = "quorum",
+        /// Received by this node, possibly only in memory.
+        Received = "received",
+    }
+
+    /// Authentication method.
+    pub enum AuthMethod {
+        /// A verified client certificate, which contains the user name.
+        Certificate = "certificate",
+        /// User name and password, checked against the password file.
+        Password = "password",
+        /// A JSON Web Token in the password field.
+        Jwt = "jwt",
+        /// A web service that is called for each login.
+        Http = "http",
+    }
+
+    /// Whether clients of a listener with `client_ca` have to present a certificate.
+    pub enum ClientCertificate {
+        /// The TLS handshake fails without a certificate.
+        Required = "required",
+        /// A client without a certificate can authenticate in another way; an invalid one is still
+        /// refused.
+        Optional = "optional",
+        /// The TLS handshake fails without a certificate. It belongs to a load balancer, and never
+        /// identifies a client.
+        Proxy = "proxy",
+    }
+
+    /// Handling of a SUBSCRIBE that asks for more than the access rules allow.
+    pub enum WideSubscriptions {
+        /// The subscription is refused.
+        Deny = "deny",
+        /// The subscription is accepted if the client may read a part of it, and delivers only that
+        /// part.
+        Filter = "filter",
+    }
+
+    /// Handling of a client whose PUBLISH or SUBSCRIBE is denied.
+    pub enum DenyAction {
+        /// The client stays connected.
+        Ignore = "ignore",
+        /// The connection is closed.
+        Disconnect = "disconnect",
+    }
+
+    /// Handling of a client whose will is denied.
+    pub enum DeniedWill {
+        /// The client is refused.
+        Refuse = "refuse",
+        /// The client is accepted without its will.
+        Drop = "drop",
+    }
+
+    /// Format of the log.
+    pub enum LogFormat {
+        /// Plain text.
+        Text = "text",
+        /// One JSON object per line.
+        Json = "json",
+    }
+
+    /// Source of a client's tenant name.
+    pub enum TenantSource {
+        /// The client certificate.
+        Certificate = "certificate",
+        /// A claim of the token, or of the authentication service's answer.
+        Claim = "claim",
+        /// The user name.
+        User = "user",
+    }
+
+    /// Handling of a client without a tenant.
+    pub enum WithoutTenant {
+        /// The client is refused.
+        Refuse = "refuse",
+        /// The client is accepted and sees the topics of all tenants, prefixed with the tenant
+        /// name.
+        Allow = "allow",
+    }
+
+    /// Part of a message that selects its partition of a stream.
+    pub enum StreamKey {
+        /// The client id of the publisher.
+        Client = "client",
+        /// The topic.
+        Topic = "topic",
+    }
+
+    /// The kind of an integration's target.
+    pub enum IntegrationKind {
+        /// Another MQTT broker.
+        Mqtt = "mqtt",
+        /// An HTTP endpoint.
+        Http = "http",
+        /// A table in PostgreSQL.
+        Postgres = "postgres",
+        /// Topics in Kafka.
+        Kafka = "kafka",
+        /// Other topics of this cluster.
+        Republish = "republish",
+    }
+
+    /// The MQTT version of a bridge.
+    pub enum BridgeVersion {
+        /// MQTT 5.0.
+        V5 = "5.0",
+        /// MQTT 3.1.1.
+        V3_1_1 = "3.1.1",
+    }
+
+    /// The method of a request to a login service.
+    pub enum ServiceMethod {
+        /// The fields are in the body.
+        Post = "POST",
+        /// The fields are in the query.
+        Get = "GET",
+    }
+
+    /// The body of an integration's HTTP request.
+    pub enum BodyFormat {
+        /// The message's fields as a JSON object. A batch is an array of them.
+        Json = "json",
+        /// The payload.
+        Raw = "raw",
+        /// One line of JSON for each message.
+        Ndjson = "ndjson",
+        /// One line of InfluxDB's line protocol for each message, as `body` describes it.
+        Influx = "influx",
+    }
+
+    /// The messages that an integration keeps in order.
+    pub enum OrderBy {
+        /// Those of one client.
+        Publisher = "client",
+        /// Those with one topic.
+        Topic = "topic",
+    }
+
+    /// The treatment of a row that conflicts with a unique key.
+    pub enum OnConflict {
+        /// A repetition is left out. Any other row becomes a dead letter.
+        DeadLetter = "dead-letter",
+        /// The row is left out and counted.
+        Skip = "skip",
+        /// The row replaces the stored one.
+        Update = "update",
+    }
+
+    /// Compression of batches for Kafka.
+    pub enum Compression {
+        /// No compression.
+        None = "none",
+        /// gzip.
+        Gzip = "gzip",
+        /// Snappy.
+        Snappy = "snappy",
+        /// LZ4.
+        Lz4 = "lz4",
+        /// Zstandard.
+        Zstd = "zstd",
+    }
+
+    /// The SASL mechanism for Kafka.
+    pub enum SaslMechanism {
+        /// The password is sent as it is.
+        Plain = "plain",
+        /// SCRAM with SHA-256.
+        ScramSha256 = "scram-sha-256",
+        /// SCRAM with SHA-512.
+        ScramSha512 = "scram-sha-512",
     }
 }
 
@@ -86,269 +306,5 @@ impl Protocol {
             Self::Ws => "ws",
             Self::Wss => "wss",
         }
-    }
-}
-
-choice! {
-    /// Whether a proxy in front of a listener sends the client's address.
-    pub enum ProxyProtocol {
-        /// No proxy: a PROXY header is treated as invalid MQTT.
-        Off = "off",
-        /// Trusted addresses may send a header.
-        Optional = "optional",
-        /// Connections are accepted only from trusted addresses and with a header.
-        Required = "required",
-    }
-}
-
-choice! {
-    /// Message that is dropped when a session's queue is full.
-    pub enum WhenFull {
-        /// The message that has waited longest.
-        DropOldest = "drop-oldest",
-        /// The new message.
-        DropNew = "drop-new",
-    }
-}
-
-choice! {
-    /// Treatment of messages with text that MQTT allows a receiver to close its connection for.
-    pub enum ControlCharacters {
-        /// They are delivered with that text percent-encoded.
-        Encode = "encode",
-        /// They are delivered unchanged.
-        Allow = "allow",
-        /// They are refused.
-        Refuse = "refuse",
-    }
-}
-
-choice! {
-    /// Selection of the shared subscription member that gets the next message.
-    pub enum SharedStrategy {
-        /// Each member in turn.
-        RoundRobin = "round-robin",
-        /// A random member.
-        Random = "random",
-        /// The same member as long as it can take messages.
-        Sticky = "sticky",
-        /// The same member for all messages of a publisher.
-        HashClient = "hash-client",
-        /// The same member for all messages of a topic.
-        HashTopic = "hash-topic",
-    }
-}
-
-choice! {
-    /// Durability that a stored message has reached when the publisher gets its acknowledgement.
-    pub enum AckLevel {
-        /// Synced to disk by a majority of the replicas.
-        QuorumSynced = "quorum-synced",
-        /// Received by a majority of the replicas, possibly only in memory.
-        Quorum = "quorum",
-        /// Received by this node, possibly only in memory.
-        Received = "received",
-    }
-}
-
-choice! {
-    /// Authentication method.
-    pub enum AuthMethod {
-        /// A verified client certificate, which contains the user name.
-        Certificate = "certificate",
-        /// User name and password, checked against the password file.
-        Password = "password",
-        /// A JSON Web Token in the password field.
-        Jwt = "jwt",
-        /// A web service that is called for each login.
-        Http = "http",
-    }
-}
-
-choice! {
-    /// Whether clients of a listener with `client_ca` have to present a certificate.
-    pub enum ClientCertificate {
-        /// The TLS handshake fails without a certificate.
-        Required = "required",
-        /// A client without a certificate can authenticate in another way; an invalid one is still
-        /// refused.
-        Optional = "optional",
-        /// The TLS handshake fails without a certificate. It belongs to a load balancer, and never
-        /// identifies a client.
-        Proxy = "proxy",
-    }
-}
-
-choice! {
-    /// Handling of a SUBSCRIBE that asks for more than the access rules allow.
-    pub enum WideSubscriptions {
-        /// The subscription is refused.
-        Deny = "deny",
-        /// The subscription is accepted if the client may read a part of it, and delivers only that
-        /// part.
-        Filter = "filter",
-    }
-}
-
-choice! {
-    /// Handling of a client whose PUBLISH or SUBSCRIBE is denied.
-    pub enum DenyAction {
-        /// The client stays connected.
-        Ignore = "ignore",
-        /// The connection is closed.
-        Disconnect = "disconnect",
-    }
-}
-
-choice! {
-    /// Handling of a client whose will is denied.
-    pub enum DeniedWill {
-        /// The client is refused.
-        Refuse = "refuse",
-        /// The client is accepted without its will.
-        Drop = "drop",
-    }
-}
-
-choice! {
-    /// Format of the log.
-    pub enum LogFormat {
-        /// Plain text.
-        Text = "text",
-        /// One JSON object per line.
-        Json = "json",
-    }
-}
-
-choice! {
-    /// Source of a client's tenant name.
-    pub enum TenantSource {
-        /// The client certificate.
-        Certificate = "certificate",
-        /// A claim of the token, or of the authentication service's answer.
-        Claim = "claim",
-        /// The user name.
-        User = "user",
-    }
-}
-
-choice! {
-    /// Handling of a client without a tenant.
-    pub enum WithoutTenant {
-        /// The client is refused.
-        Refuse = "refuse",
-        /// The client is accepted and sees the topics of all tenants, prefixed with the tenant
-        /// name.
-        Allow = "allow",
-    }
-}
-
-choice! {
-    /// Part of a message that selects its partition of a stream.
-    pub enum StreamKey {
-        /// The client id of the publisher.
-        Client = "client",
-        /// The topic.
-        Topic = "topic",
-    }
-}
-
-choice! {
-    /// The kind of an integration's target.
-    pub enum IntegrationKind {
-        /// Another MQTT broker.
-        Mqtt = "mqtt",
-        /// An HTTP endpoint.
-        Http = "http",
-        /// A table in PostgreSQL.
-        Postgres = "postgres",
-        /// Topics in Kafka.
-        Kafka = "kafka",
-        /// Other topics of this cluster.
-        Republish = "republish",
-    }
-}
-
-choice! {
-    /// The MQTT version of a bridge.
-    pub enum BridgeVersion {
-        /// MQTT 5.0.
-        V5 = "5.0",
-        /// MQTT 3.1.1.
-        V3_1_1 = "3.1.1",
-    }
-}
-
-choice! {
-    /// The method of a request to a login service.
-    pub enum ServiceMethod {
-        /// The fields are in the body.
-        Post = "POST",
-        /// The fields are in the query.
-        Get = "GET",
-    }
-}
-
-choice! {
-    /// The body of an integration's HTTP request.
-    pub enum BodyFormat {
-        /// The message's fields as a JSON object. A batch is an array of them.
-        Json = "json",
-        /// The payload.
-        Raw = "raw",
-        /// One line of JSON for each message.
-        Ndjson = "ndjson",
-        /// One line of InfluxDB's line protocol for each message, as `body` describes it.
-        Influx = "influx",
-    }
-}
-
-choice! {
-    /// The messages that an integration keeps in order.
-    pub enum OrderBy {
-        /// Those of one client.
-        Publisher = "client",
-        /// Those with one topic.
-        Topic = "topic",
-    }
-}
-
-choice! {
-    /// The treatment of a row that conflicts with a unique key.
-    pub enum OnConflict {
-        /// A repetition is left out. Any other row becomes a dead letter.
-        DeadLetter = "dead-letter",
-        /// The row is left out and counted.
-        Skip = "skip",
-        /// The row replaces the stored one.
-        Update = "update",
-    }
-}
-
-choice! {
-    /// Compression of batches for Kafka.
-    pub enum Compression {
-        /// No compression.
-        None = "none",
-        /// gzip.
-        Gzip = "gzip",
-        /// Snappy.
-        Snappy = "snappy",
-        /// LZ4.
-        Lz4 = "lz4",
-        /// Zstandard.
-        Zstd = "zstd",
-    }
-}
-
-choice! {
-    /// The SASL mechanism for Kafka.
-    pub enum SaslMechanism {
-        /// The password is sent as it is.
-        Plain = "plain",
-        /// SCRAM with SHA-256.
-        ScramSha256 = "scram-sha-256",
-        /// SCRAM with SHA-512.
-        ScramSha512 = "scram-sha-512",
     }
 }
