@@ -33,28 +33,21 @@ const GROW_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// the cause.
 const FAILING_MAX: Duration = Duration::from_secs(60);
 
-/// The channels between the manager and the task of one integration.
-pub(crate) struct Channels {
-    pub(crate) definition: watch::Receiver<Arc<Definition>>,
-    /// The fingerprint of the last definition that was declared, or that the cluster has refused.
-    pub(crate) declared: watch::Sender<Option<u64>>,
-    pub(crate) stop: CancellationToken,
-}
-
-/// Runs until `stop`.
-pub(crate) async fn run(operator: Operator, channels: Channels) {
+/// Runs until `stop`. `declared` gets the fingerprint of the last definition that was declared, or
+/// that the cluster has refused.
+pub(crate) async fn run(
+    operator: Operator,
+    definition: watch::Receiver<Arc<Definition>>,
+    declared: watch::Sender<Option<u64>>,
+    stop: CancellationToken,
+) {
     // The series exist on every node, so that a rate does not miss the first count.
-    let undeclared = Counters::new(&channels.definition.borrow().name).undeclared;
-    let declaring = declare(
-        &operator,
-        channels.definition.clone(),
-        &channels.declared,
-        &undeclared,
-    );
-    let growing = grow(&operator, channels.definition.clone());
+    let undeclared = Counters::new(&definition.borrow().name).undeclared;
+    let declaring = declare(&operator, definition.clone(), &declared, &undeclared);
+    let growing = grow(&operator, definition.clone());
     let mut candidate = LocalCandidate {
         operator: operator.clone(),
-        definition: channels.definition,
+        definition,
         chosen_until: None,
         others: 0,
         epoch: None,
@@ -62,9 +55,7 @@ pub(crate) async fn run(operator: Operator, channels: Channels) {
         running: None,
         history: Arc::default(),
     };
-    channels
-        .stop
-        .run_until_cancelled(join3(declaring, growing, candidate.stand()))
+    stop.run_until_cancelled(join3(declaring, growing, candidate.stand()))
         .await;
     undeclared.set(0);
     candidate.withdraw().await;

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::definition::Definition;
-use crate::election::{self, Channels};
+use crate::election;
 use crate::failure::{Failure, Kind, Outcome};
 use crate::health::{Health, Source};
 use crate::message::Message;
@@ -90,12 +90,8 @@ impl Integrations {
         let (definition, current) = watch::channel(Arc::new(definition));
         let (done, declared) = watch::channel(None);
         let stop = self.stop.child_token();
-        let channels = Channels {
-            definition: current,
-            declared: done,
-            stop: stop.clone(),
-        };
-        self.tasks.spawn(election::run(self.operator.clone(), channels));
+        let running = election::run(self.operator.clone(), current, done, stop.clone());
+        self.tasks.spawn(running);
         Entry {
             definition,
             declared,
