@@ -1,9 +1,11 @@
 //! Errors in received packets and in packets to be sent.
 
+use strum::VariantArray;
+
 use crate::reason_code::ReasonCode;
 
 /// A limit that one side sets for the other. Its name is the configuration key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, VariantArray)]
 pub enum Limit {
     /// Size of a packet in bytes.
     PacketSize,
@@ -27,17 +29,7 @@ pub enum Limit {
 
 impl Limit {
     /// All limits, ordered by their numeric value.
-    pub const ALL: [Self; 9] = [
-        Self::PacketSize,
-        Self::PacketSizeBeforeConnect,
-        Self::TopicLevels,
-        Self::TopicBytes,
-        Self::FiltersPerPacket,
-        Self::UserProperties,
-        Self::ReceiveMaximum,
-        Self::TopicAlias,
-        Self::ClientIdBytes,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().unwrap();
 
     /// The configuration key that sets the limit.
     pub const fn as_str(self) -> &'static str {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use strum::{IntoStaticStr, VariantArray};
 
 use payloads::Payloads;
 pub use pool::{Pool, Reservation, Turn};
@@ -24,7 +25,8 @@ pub const COPIED_BYTES_MAX: usize = 1024;
 const ROUTING_BYTES_MAX: u64 = 32 << 20;
 
 /// A use of memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "lowercase")]
 pub enum Use {
     /// Packets that have not arrived completely.
     Reads,
@@ -44,27 +46,11 @@ pub enum Use {
 
 impl Use {
     /// All uses.
-    pub const ALL: [Self; 7] = [
-        Self::Reads,
-        Self::Uploads,
-        Self::Routing,
-        Self::Log,
-        Self::Bodies,
-        Self::Deliveries,
-        Self::Retained,
-    ];
+    pub const ALL: [Self; Self::VARIANTS.len()] = *Self::VARIANTS.first_chunk().unwrap();
 
     /// The name in metric labels.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Reads => "reads",
-            Self::Uploads => "uploads",
-            Self::Routing => "routing",
-            Self::Log => "log",
-            Self::Bodies => "bodies",
-            Self::Deliveries => "deliveries",
-            Self::Retained => "retained",
-        }
+        self.into()
     }
 }
 
