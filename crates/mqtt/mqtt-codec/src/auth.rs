@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::properties::{
     Property, PropertyId, PutProperty, WriteProperties, own_str, put_section, read_section,
@@ -29,7 +29,7 @@ pub struct Auth {
 }
 
 impl Auth {
-    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let mut auth = Self::default();
         if reader.is_empty() {
@@ -48,7 +48,7 @@ impl Auth {
         auth.user_properties = read_section(&mut reader, PacketType::Auth, context, keep)?;
         reader.finish()?;
         if auth.method.is_none() {
-            return Err(DecodeError::protocol("AUTH without an authentication method"));
+            return Err(ProtocolError::violation("AUTH without an authentication method"));
         }
         Ok(auth)
     }

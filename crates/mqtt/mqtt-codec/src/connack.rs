@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::{DecodeError, EncodeError};
+use crate::error::{EncodeError, ProtocolError};
 use crate::packet::PacketType;
 use crate::properties::{
     Property, PropertyId, PutProperty, WriteProperties, own_str, put_section, read_section,
@@ -64,7 +64,7 @@ impl ConnAck {
         }
     }
 
-    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let flags = match context.version {
             // The byte is reserved in MQTT 3.1, and can have any value.
@@ -73,19 +73,19 @@ impl ConnAck {
         };
         if flags & !1 != 0 {
             // [MQTT-3.2.2-1]
-            return Err(DecodeError::malformed(
+            return Err(ProtocolError::malformed(
                 "reserved bits of the connect acknowledge flags",
             ));
         }
         let code = reader.u8()?;
         let reason_code = match context.is_v5() {
             true => ReasonCode::decode(code, PacketType::ConnAck, context.from_server)?,
-            false => from_return_code(code).ok_or(DecodeError::malformed("unknown connect return code"))?,
+            false => from_return_code(code).ok_or(ProtocolError::malformed("unknown connect return code"))?,
         };
         let session_present = flags == 1;
         if session_present && reason_code.is_error() {
             // [MQTT-3.2.2-6]
-            return Err(DecodeError::protocol(
+            return Err(ProtocolError::violation(
                 "session present in a CONNACK with an error code",
             ));
         }
@@ -155,7 +155,7 @@ fn from_return_code(code: u8) -> Option<ReasonCode> {
 }
 
 impl ConnAckProperties {
-    fn decode(reader: &mut Reader<'_>, context: &Context) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut Reader<'_>, context: &Context) -> Result<Self, ProtocolError> {
         let mut found = Self::default();
         let frame = reader.frame();
         let text = |value| Some(own_str(frame, value));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 
 use crate::decoder::DecodeLimits;
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::properties::{
     Property, PropertyId, PropertyReader, PropertySection, PutProperty, WriteProperties, own_str,
@@ -96,11 +96,11 @@ impl Connect {
         body: &Bytes,
         limits: DecodeLimits,
         minimal_length: bool,
-    ) -> Result<Self, DecodeError> {
+    ) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let (version, is_bridge) = decode_version(&mut reader)?;
         if version == ProtocolVersion::V5 && !minimal_length {
-            return Err(DecodeError::malformed("a length is not in its shortest form"));
+            return Err(ProtocolError::malformed("a length is not in its shortest form"));
         }
         let context = Context {
             version,
@@ -174,7 +174,7 @@ impl Connect {
 const BRIDGE: u8 = 0x80;
 
 /// Reads protocol name and level, and whether the client is a bridge. [MQTT-3.1.2-1, MQTT-3.1.2-2]
-fn decode_version(reader: &mut Reader<'_>) -> Result<(ProtocolVersion, bool), DecodeError> {
+fn decode_version(reader: &mut Reader<'_>) -> Result<(ProtocolVersion, bool), ProtocolError> {
     let name = reader.binary()?;
     let level = reader.u8()?;
     [
@@ -190,7 +190,7 @@ fn decode_version(reader: &mut Reader<'_>) -> Result<(ProtocolVersion, bool), De
         version.name().as_bytes() == name && version.level() | bridge == level
     })
     .ok_or_else(|| {
-        DecodeError::new(
+        ProtocolError::new(
             ReasonCode::UnsupportedProtocolVersion,
             "protocol name or level is not supported",
         )
@@ -216,7 +216,11 @@ pub(crate) fn version_for_answer(body: &Bytes) -> Option<ProtocolVersion> {
     }
 }
 
-fn check_client_id(client_id: &str, version: ProtocolVersion, clean_start: bool) -> Result<(), DecodeError> {
+fn check_client_id(
+    client_id: &str,
+    version: ProtocolVersion,
+    clean_start: bool,
+) -> Result<(), ProtocolError> {
     let may_be_empty = match version {
         ProtocolVersion::V3_1 => false,
         // [MQTT-3.1.3-8 of 3.1.1]
@@ -224,7 +228,7 @@ fn check_client_id(client_id: &str, version: ProtocolVersion, clean_start: bool)
         ProtocolVersion::V5 => true,
     };
     if client_id.is_empty() && !may_be_empty {
-        return Err(DecodeError::new(
+        return Err(ProtocolError::new(
             ReasonCode::ClientIdentifierNotValid,
             "empty client identifier",
         ));
@@ -241,26 +245,26 @@ struct Flags {
 }
 
 impl Flags {
-    fn decode(byte: u8, version: ProtocolVersion) -> Result<Self, DecodeError> {
+    fn decode(byte: u8, version: ProtocolVersion) -> Result<Self, ProtocolError> {
         // MQTT 3.1 does not use bit 0, and ignores the will bits if there is no will.
         let is_strict = version != ProtocolVersion::V3_1;
         if is_strict && byte & 1 != 0 {
             // [MQTT-3.1.2-3]
-            return Err(DecodeError::malformed("reserved connect flag"));
+            return Err(ProtocolError::malformed("reserved connect flag"));
         }
         let Ok(will_qos) = QoS::try_from(byte >> 3 & 0b11) else {
             // [MQTT-3.1.2-12]
-            return Err(DecodeError::malformed("will QoS 3"));
+            return Err(ProtocolError::malformed("will QoS 3"));
         };
         let has_will = byte & 0b100 != 0;
         if is_strict && !has_will && byte & 0b0011_1000 != 0 {
             // [MQTT-3.1.2-11, MQTT-3.1.2-13]
-            return Err(DecodeError::malformed("will QoS or will retain without a will"));
+            return Err(ProtocolError::malformed("will QoS or will retain without a will"));
         }
         let (username, password) = (byte & 0b1000_0000 != 0, byte & 0b0100_0000 != 0);
         if password && !username && version != ProtocolVersion::V5 {
             // [MQTT-3.1.2-22 of 3.1.1]
-            return Err(DecodeError::malformed("password without a user name"));
+            return Err(ProtocolError::malformed("password without a user name"));
         }
         Ok(Self {
             username,
@@ -288,7 +292,7 @@ impl Flags {
 }
 
 impl ConnectProperties {
-    fn decode(reader: &mut Reader<'_>, context: &Context) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut Reader<'_>, context: &Context) -> Result<Self, ProtocolError> {
         let mut found = Self::default();
         let frame = reader.frame();
         let text = |value| Some(own_str(frame, value));
@@ -306,7 +310,7 @@ impl ConnectProperties {
         found.user_properties = read_section(reader, PacketType::Connect, context, keep)?;
         if found.authentication_data.is_some() && found.authentication_method.is_none() {
             // (3.1.2.11.10)
-            return Err(DecodeError::protocol("authentication data without a method"));
+            return Err(ProtocolError::violation("authentication data without a method"));
         }
         Ok(found)
     }
@@ -347,7 +351,7 @@ impl Will {
         context: &Context,
         qos: QoS,
         retain: bool,
-    ) -> Result<Self, DecodeError> {
+    ) -> Result<Self, ProtocolError> {
         let mut properties = PropertyReader::new(reader, PropertySection::Will, context)?;
         let section = properties.rest();
         let mut forwarded = Forwarded::default();

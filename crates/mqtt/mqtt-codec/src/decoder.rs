@@ -7,7 +7,7 @@ use crate::auth::Auth;
 use crate::connack::ConnAck;
 use crate::connect::{self, Connect};
 use crate::disconnect::Disconnect;
-use crate::error::{DecodeError, Limit};
+use crate::error::{Limit, ProtocolError};
 use crate::packet::{Packet, PacketType};
 use crate::puback::Acknowledgement;
 use crate::publish;
@@ -46,7 +46,7 @@ pub struct Decoder {
     version: Option<ProtocolVersion>,
     limits: DecodeLimits,
     needed: usize,
-    failed: Option<DecodeError>,
+    failed: Option<ProtocolError>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,7 +114,7 @@ impl Decoder {
     ///
     /// An error is final: every further call returns it again.
     #[inline(always)]
-    pub fn decode(&mut self, buffer: &mut Bytes) -> Result<Option<Packet>, DecodeError> {
+    pub fn decode(&mut self, buffer: &mut Bytes) -> Result<Option<Packet>, ProtocolError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
@@ -127,7 +127,7 @@ impl Decoder {
     }
 
     #[inline(always)]
-    fn decode_next(&mut self, buffer: &mut Bytes) -> Result<Option<Packet>, DecodeError> {
+    fn decode_next(&mut self, buffer: &mut Bytes) -> Result<Option<Packet>, ProtocolError> {
         let Some(header) = self.read_header(buffer)? else {
             return Ok(None);
         };
@@ -146,7 +146,7 @@ impl Decoder {
     }
 
     #[inline]
-    fn read_header(&mut self, buffer: &[u8]) -> Result<Option<Header>, DecodeError> {
+    fn read_header(&mut self, buffer: &[u8]) -> Result<Option<Header>, ProtocolError> {
         let Some((&first_byte, rest)) = buffer.split_first() else {
             self.needed = 2;
             return Ok(None);
@@ -158,7 +158,7 @@ impl Decoder {
         };
         // MQTT 3.1 and 3.1.1 do not have this rule. [MQTT-1.5.5-1]
         if !minimal && self.version == Some(ProtocolVersion::V5) {
-            return Err(DecodeError::malformed("a length is not in its shortest form"));
+            return Err(ProtocolError::malformed("a length is not in its shortest form"));
         }
         let header = Header {
             first_byte,
@@ -168,7 +168,7 @@ impl Decoder {
             minimal,
         };
         if header.len + header.remaining_len > self.limits.packet_size_max as usize {
-            return Err(DecodeError::beyond(
+            return Err(ProtocolError::beyond(
                 Limit::PacketSize,
                 ReasonCode::PacketTooLarge,
                 "packet larger than the maximum packet size",
@@ -179,9 +179,9 @@ impl Decoder {
 
     /// Checks type, direction and flags of a packet. [MQTT-2.1.3-1]
     #[inline]
-    fn check_first_byte(&self, byte: u8) -> Result<PacketType, DecodeError> {
+    fn check_first_byte(&self, byte: u8) -> Result<PacketType, ProtocolError> {
         let Some(packet_type) = PacketType::from_first_byte(byte) else {
-            return Err(DecodeError::malformed("packet type 0"));
+            return Err(ProtocolError::malformed("packet type 0"));
         };
         let flags_are_valid = match (packet_type, self.version) {
             (PacketType::Publish, _) => true,
@@ -196,33 +196,35 @@ impl Decoder {
         if flags_are_valid {
             Ok(packet_type)
         } else {
-            Err(DecodeError::malformed("reserved flags of the fixed header"))
+            Err(ProtocolError::malformed("reserved flags of the fixed header"))
         }
     }
 
     #[inline]
-    fn check_direction(&self, packet_type: PacketType) -> Result<(), DecodeError> {
+    fn check_direction(&self, packet_type: PacketType) -> Result<(), ProtocolError> {
         use PacketType::*;
         let is_v5 = self.version == Some(ProtocolVersion::V5);
         match (self.version, packet_type) {
             (None, Connect) => Ok(()),
             // [MQTT-3.1.0-1]
-            (None, _) => Err(DecodeError::protocol("the first packet is not CONNECT")),
+            (None, _) => Err(ProtocolError::violation("the first packet is not CONNECT")),
             (Some(ProtocolVersion::V3_1 | ProtocolVersion::V3_1_1), Auth) => {
-                Err(DecodeError::malformed("packet type 15"))
+                Err(ProtocolError::malformed("packet type 15"))
             }
             (Some(_), Publish | PubAck | PubRec | PubRel | PubComp | Auth) => Ok(()),
             // [MQTT-3.1.0-2]
-            (Some(_), Connect) => Err(DecodeError::protocol("CONNECT in an open connection")),
+            (Some(_), Connect) => Err(ProtocolError::violation("CONNECT in an open connection")),
             (Some(_), Subscribe | Unsubscribe | PingReq) if self.role == Role::Server => Ok(()),
             (Some(_), ConnAck | SubAck | UnsubAck | PingResp) if self.role == Role::Client => Ok(()),
             (Some(_), Disconnect) if self.role == Role::Server || is_v5 => Ok(()),
-            _ => Err(DecodeError::protocol("packet type not allowed in this direction")),
+            _ => Err(ProtocolError::violation(
+                "packet type not allowed in this direction",
+            )),
         }
     }
 
     #[inline(always)]
-    fn decode_body(&mut self, header: &Header, body: Bytes) -> Result<Packet, DecodeError> {
+    fn decode_body(&mut self, header: &Header, body: Bytes) -> Result<Packet, ProtocolError> {
         let Some(version) = self.version else {
             return self.decode_connect(header, &body);
         };
@@ -248,11 +250,11 @@ impl Decoder {
             PacketType::PingResp => without_body(&body, Packet::PingResp)?,
             PacketType::Disconnect => Packet::Disconnect(Disconnect::decode(&body, context)?),
             PacketType::Auth => Packet::Auth(Auth::decode(&body, context)?),
-            PacketType::Connect => return Err(DecodeError::protocol("CONNECT in an open connection")),
+            PacketType::Connect => return Err(ProtocolError::violation("CONNECT in an open connection")),
         })
     }
 
-    fn decode_connect(&mut self, header: &Header, body: &Bytes) -> Result<Packet, DecodeError> {
+    fn decode_connect(&mut self, header: &Header, body: &Bytes) -> Result<Packet, ProtocolError> {
         // The version is set even if the rest cannot be read, because the refusal has to be in a
         // version that the client understands.
         self.version = connect::version_for_answer(body);
@@ -267,10 +269,10 @@ fn copy(body: &Bytes) -> Bytes {
     Bytes::copy_from_slice(body)
 }
 
-fn without_body(body: &Bytes, packet: Packet) -> Result<Packet, DecodeError> {
+fn without_body(body: &Bytes, packet: Packet) -> Result<Packet, ProtocolError> {
     if body.is_empty() {
         Ok(packet)
     } else {
-        Err(DecodeError::malformed("PINGREQ or PINGRESP with a body"))
+        Err(ProtocolError::malformed("PINGREQ or PINGRESP with a body"))
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::properties::{
     Property, PropertyId, PutProperty, WriteProperties, own_str, put_section, read_section,
@@ -37,7 +37,7 @@ impl Disconnect {
         }
     }
 
-    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let mut disconnect = Self::default();
         // The properties may be left out, and so may the reason code in front of them. (3.14.2.1,
@@ -53,7 +53,7 @@ impl Disconnect {
         Ok(disconnect)
     }
 
-    fn decode_properties(&mut self, reader: &mut Reader<'_>, context: &Context) -> Result<(), DecodeError> {
+    fn decode_properties(&mut self, reader: &mut Reader<'_>, context: &Context) -> Result<(), ProtocolError> {
         let frame = reader.frame();
         let keep = |property| match property {
             Property::SessionExpiryInterval(value) => self.session_expiry_interval = Some(value),

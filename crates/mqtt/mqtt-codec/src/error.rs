@@ -47,22 +47,23 @@ impl Limit {
     }
 }
 
-/// A protocol violation by the peer. The stream cannot be read any further: send the reason code if
-/// the version has one, and close the connection.
+/// A protocol violation by the peer. Send the reason code if the version has one, and close the
+/// connection. After an error of the decoder, the stream cannot be read any further. (4.13)
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{detail} ({reason_code:?})")]
-pub struct DecodeError {
+#[error("{detail} (0x{:02X})", .reason_code.code())]
+pub struct ProtocolError {
     /// Reason code for the CONNACK or DISCONNECT. (4.13)
     pub reason_code: ReasonCode,
-    /// The rule that was broken, for logs and the reason string.
+    /// The rule that was broken, for logs and the reason string. Contains no data of the peer.
     pub detail: &'static str,
     /// The limit that was exceeded, if the packet conforms to the standard otherwise.
     pub limit: Option<Limit>,
 }
 
-impl DecodeError {
+impl ProtocolError {
+    /// Creates an error with any reason code.
     #[cold]
-    pub(crate) fn new(reason_code: ReasonCode, detail: &'static str) -> Self {
+    pub fn new(reason_code: ReasonCode, detail: &'static str) -> Self {
         Self {
             reason_code,
             detail,
@@ -70,8 +71,9 @@ impl DecodeError {
         }
     }
 
+    /// Creates an error for an exceeded limit.
     #[cold]
-    pub(crate) fn beyond(limit: Limit, reason_code: ReasonCode, detail: &'static str) -> Self {
+    pub fn beyond(limit: Limit, reason_code: ReasonCode, detail: &'static str) -> Self {
         Self {
             limit: Some(limit),
             ..Self::new(reason_code, detail)
@@ -83,8 +85,9 @@ impl DecodeError {
         Self::new(ReasonCode::MalformedPacket, detail)
     }
 
+    /// Creates an error with reason code 0x82, Protocol Error.
     #[cold]
-    pub(crate) fn protocol(detail: &'static str) -> Self {
+    pub fn violation(detail: &'static str) -> Self {
         Self::new(ReasonCode::ProtocolError, detail)
     }
 }

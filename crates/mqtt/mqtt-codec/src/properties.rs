@@ -6,7 +6,7 @@ use std::num::NonZeroU16;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::{DecodeError, Limit};
+use crate::error::{Limit, ProtocolError};
 use crate::packet::PacketType;
 use crate::reader::{Context, Reader};
 use crate::reason_code::ReasonCode;
@@ -105,7 +105,7 @@ impl<'a> PropertyReader<'a> {
         packet: &mut Reader<'a>,
         section: PropertySection,
         context: &Context,
-    ) -> Result<Self, DecodeError> {
+    ) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(packet.frame());
         if context.is_v5() {
             let len = packet.variable()?;
@@ -128,25 +128,25 @@ impl<'a> PropertyReader<'a> {
     }
 
     #[inline]
-    pub(crate) fn next(&mut self) -> Result<Option<Property<'a>>, DecodeError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Property<'a>>, ProtocolError> {
         if self.reader.is_empty() {
             return Ok(None);
         }
         let byte = self.reader.u8()?;
-        let id = PropertyId::from_repr(byte).ok_or(DecodeError::malformed("unknown property"))?;
+        let id = PropertyId::from_repr(byte).ok_or(ProtocolError::malformed("unknown property"))?;
         self.check_allowed(id)?;
         id.read_value(&mut self.reader).map(Some)
     }
 
-    fn check_allowed(&mut self, id: PropertyId) -> Result<(), DecodeError> {
+    fn check_allowed(&mut self, id: PropertyId) -> Result<(), ProtocolError> {
         if !id.may_be_in(self.section, self.from_server) {
             return Err(match (self.section, id) {
                 // [MQTT-3.3.4-6]
                 (PropertySection::Packet(PacketType::Publish), PropertyId::SubscriptionIdentifier) => {
-                    DecodeError::protocol("subscription identifier from a client")
+                    ProtocolError::violation("subscription identifier from a client")
                 }
                 // (2.2.2.2)
-                _ => DecodeError::malformed("property that this packet cannot carry"),
+                _ => ProtocolError::malformed("property that this packet cannot carry"),
             });
         }
         match id {
@@ -154,7 +154,7 @@ impl<'a> PropertyReader<'a> {
             PropertyId::UserProperty => match self.user_properties_left.checked_sub(1) {
                 Some(left) => self.user_properties_left = left,
                 None => {
-                    return Err(DecodeError::beyond(
+                    return Err(ProtocolError::beyond(
                         Limit::UserProperties,
                         ReasonCode::QuotaExceeded,
                         "too many user properties",
@@ -167,7 +167,7 @@ impl<'a> PropertyReader<'a> {
             _ => {
                 let bit = 1 << (id as u8);
                 if self.seen & bit != 0 {
-                    return Err(DecodeError::protocol("the same property twice"));
+                    return Err(ProtocolError::violation("the same property twice"));
                 }
                 self.seen |= bit;
             }
@@ -183,7 +183,7 @@ pub(crate) fn read_section<'a>(
     packet: PacketType,
     context: &Context,
     mut keep: impl FnMut(Property<'a>),
-) -> Result<UserProperties, DecodeError> {
+) -> Result<UserProperties, ProtocolError> {
     let frame = reader.frame();
     let text = |value| own_str(frame, value);
     let mut properties = PropertyReader::new(reader, PropertySection::Packet(packet), context)?;
@@ -202,7 +202,7 @@ pub(crate) fn read_diagnostics(
     reader: &mut Reader<'_>,
     packet: PacketType,
     context: &Context,
-) -> Result<(Option<ByteString>, UserProperties), DecodeError> {
+) -> Result<(Option<ByteString>, UserProperties), ProtocolError> {
     let frame = reader.frame();
     let mut reason_string = None;
     let user_properties = read_section(reader, packet, context, |property| {
@@ -276,7 +276,7 @@ impl PropertyId {
     }
 
     #[inline]
-    fn read_value<'a>(self, reader: &mut Reader<'a>) -> Result<Property<'a>, DecodeError> {
+    fn read_value<'a>(self, reader: &mut Reader<'a>) -> Result<Property<'a>, ProtocolError> {
         Ok(match self {
             Self::PayloadFormatIndicator => Property::PayloadFormatIndicator(flag(reader)?),
             Self::MessageExpiryInterval => Property::MessageExpiryInterval(reader.u32()?),
@@ -284,7 +284,7 @@ impl PropertyId {
             Self::ResponseTopic => Property::ResponseTopic(response_topic(reader)?),
             Self::CorrelationData => Property::CorrelationData(reader.binary()?),
             Self::SubscriptionIdentifier => match reader.variable()? {
-                0 => return Err(DecodeError::protocol("subscription identifier 0")),
+                0 => return Err(ProtocolError::violation("subscription identifier 0")),
                 id => Property::SubscriptionIdentifier(id),
             },
             Self::SessionExpiryInterval => Property::SessionExpiryInterval(reader.u32()?),
@@ -300,23 +300,23 @@ impl PropertyId {
             Self::ReasonString => Property::ReasonString(reader.str()?),
             Self::ReceiveMaximum => match NonZeroU16::new(reader.u16()?) {
                 Some(maximum) => Property::ReceiveMaximum(maximum),
-                None => return Err(DecodeError::protocol("receive maximum 0")),
+                None => return Err(ProtocolError::violation("receive maximum 0")),
             },
             Self::TopicAliasMaximum => Property::TopicAliasMaximum(reader.u16()?),
             Self::TopicAlias => match NonZeroU16::new(reader.u16()?) {
                 Some(alias) => Property::TopicAlias(alias),
                 // [MQTT-3.3.2-8]
-                None => return Err(DecodeError::new(ReasonCode::TopicAliasInvalid, "topic alias 0")),
+                None => return Err(ProtocolError::new(ReasonCode::TopicAliasInvalid, "topic alias 0")),
             },
             Self::MaximumQoS => match reader.u8()? {
                 0 => Property::MaximumQoS(QoS::AtMostOnce),
                 1 => Property::MaximumQoS(QoS::AtLeastOnce),
-                _ => return Err(DecodeError::protocol("maximum QoS is neither 0 nor 1")),
+                _ => return Err(ProtocolError::violation("maximum QoS is neither 0 nor 1")),
             },
             Self::RetainAvailable => Property::RetainAvailable(flag(reader)?),
             Self::UserProperty => Property::UserProperty(reader.str()?, reader.str()?),
             Self::MaximumPacketSize => match reader.u32()? {
-                0 => return Err(DecodeError::protocol("maximum packet size 0")),
+                0 => return Err(ProtocolError::violation("maximum packet size 0")),
                 size => Property::MaximumPacketSize(size),
             },
             Self::WildcardSubscriptionAvailable => Property::WildcardSubscriptionAvailable(flag(reader)?),
@@ -338,25 +338,25 @@ pub(crate) fn own_str(frame: &Bytes, value: &str) -> ByteString {
     ByteString::try_from(frame.slice_ref(value.as_bytes())).expect("the bytes of a str are UTF-8")
 }
 
-fn flag(reader: &mut Reader<'_>) -> Result<bool, DecodeError> {
+fn flag(reader: &mut Reader<'_>) -> Result<bool, ProtocolError> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(DecodeError::protocol(
+        _ => Err(ProtocolError::violation(
             "a property that is 0 or 1 has another value",
         )),
     }
 }
 
-fn response_topic<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
+fn response_topic<'a>(reader: &mut Reader<'a>) -> Result<&'a str, ProtocolError> {
     let topic = reader.str()?;
     // [MQTT-4.7.3-1]
     if topic.is_empty() {
-        return Err(DecodeError::protocol("empty response topic"));
+        return Err(ProtocolError::violation("empty response topic"));
     }
     // [MQTT-3.3.2-14]
     if topic.contains(['+', '#']) {
-        return Err(DecodeError::protocol("wildcard in a response topic"));
+        return Err(ProtocolError::violation("wildcard in a response topic"));
     }
     Ok(topic)
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::properties::{PropertyId, PutProperty, WriteProperties, put_section, read_diagnostics};
 use crate::reader::{Context, Reader};
@@ -36,7 +36,7 @@ impl Acknowledgement {
         }
     }
 
-    pub(crate) fn decode(packet: PacketType, body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(packet: PacketType, body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let mut acknowledgement = Self::new(reader.packet_id()?, ReasonCode::Success);
         // The properties may be left out, and so may the reason code in front of them. (3.4.2.1)

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use mqtt_topic::TopicName;
 
 use crate::PACKET_SIZE_MAX;
-use crate::error::{DecodeError, EncodeError};
+use crate::error::{EncodeError, ProtocolError};
 use crate::packet::PacketType;
 use crate::properties::{Property, PropertyId, PropertyReader, PropertySection};
 use crate::publication::{Forwarded, Publication};
@@ -140,15 +140,15 @@ pub(crate) fn encoded_len(publish: &Publish, version: ProtocolVersion) -> Result
 
 /// Decodes the body of a PUBLISH. Its flags are in `first_byte`.
 #[inline(always)]
-pub(crate) fn decode(first_byte: u8, mut body: Bytes, context: &Context) -> Result<Publish, DecodeError> {
+pub(crate) fn decode(first_byte: u8, mut body: Bytes, context: &Context) -> Result<Publish, ProtocolError> {
     let dup = first_byte & 0b1000 != 0;
     let retain = first_byte & 0b0001 != 0;
     let Ok(qos) = QoS::try_from(first_byte >> 1 & 0b11) else {
         // [MQTT-3.3.1-4]
-        return Err(DecodeError::malformed("QoS 3"));
+        return Err(ProtocolError::malformed("QoS 3"));
     };
     if dup && qos == QoS::AtMostOnce && context.version != ProtocolVersion::V3_1 {
-        return Err(DecodeError::malformed("DUP with QoS 0"));
+        return Err(ProtocolError::malformed("DUP with QoS 0"));
     }
     let mut reader = Reader::new(&body);
     let topic = reader.topic(context.is_v5())?;
@@ -163,7 +163,7 @@ pub(crate) fn decode(first_byte: u8, mut body: Bytes, context: &Context) -> Resu
         Properties::default()
     };
     if properties.topic_alias.is_none() && topic.as_str().is_empty() {
-        return Err(DecodeError::protocol("neither a topic name nor a topic alias"));
+        return Err(ProtocolError::violation("neither a topic name nor a topic alias"));
     }
     let payload_start = body.len() - reader.rest().len();
     body.advance(payload_start);
@@ -199,7 +199,7 @@ struct Properties {
 }
 
 #[inline(always)]
-fn decode_properties(reader: &mut Reader<'_>, context: &Context) -> Result<Properties, DecodeError> {
+fn decode_properties(reader: &mut Reader<'_>, context: &Context) -> Result<Properties, ProtocolError> {
     let mut found = Properties::default();
     let mut properties = PropertyReader::new(reader, PropertySection::Packet(PacketType::Publish), context)?;
     let section = properties.rest();

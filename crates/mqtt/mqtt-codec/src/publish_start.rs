@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::reader::{Reader, Variable, variable};
 use crate::reason_code::ReasonCode;
@@ -26,13 +26,13 @@ impl PublishStart {
     ///
     /// # Errors
     /// The packet is no PUBLISH, or these fields are malformed.
-    pub fn decode(buffer: &Bytes) -> Result<Option<Self>, DecodeError> {
+    pub fn decode(buffer: &Bytes) -> Result<Option<Self>, ProtocolError> {
         let Some((&first_byte, rest)) = buffer.split_first() else {
             return Ok(None);
         };
         let kind = PacketType::from_first_byte(first_byte);
         let (Some(PacketType::Publish), Ok(qos)) = (kind, QoS::try_from((first_byte >> 1) & 0b11)) else {
-            return Err(DecodeError::protocol(
+            return Err(ProtocolError::violation(
                 "the packet is not PUBLISH with a valid QoS",
             ));
         };
@@ -51,7 +51,7 @@ impl PublishStart {
         }
     }
 
-    fn read(mut body: Reader<'_>, packet_len: usize, qos: QoS) -> Result<Self, DecodeError> {
+    fn read(mut body: Reader<'_>, packet_len: usize, qos: QoS) -> Result<Self, ProtocolError> {
         let has_id = qos != QoS::AtMostOnce;
         let topic = body.binary()?;
         let packet_id = if has_id { Some(body.packet_id()?) } else { None };

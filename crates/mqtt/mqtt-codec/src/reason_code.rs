@@ -1,6 +1,6 @@
 //! Reason codes, and the packets that may carry them. (2.4)
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 
 /// The result of an operation. Codes from 0x80 on are errors. (2.4)
@@ -108,12 +108,14 @@ impl ReasonCode {
     }
 
     /// Decodes the reason code of a `packet` sent by a server or by a client.
-    pub(crate) fn decode(value: u8, packet: PacketType, from_server: bool) -> Result<Self, DecodeError> {
-        let code = Self::from_repr(value).ok_or_else(|| DecodeError::malformed("unknown reason code"))?;
+    pub(crate) fn decode(value: u8, packet: PacketType, from_server: bool) -> Result<Self, ProtocolError> {
+        let code = Self::from_repr(value).ok_or_else(|| ProtocolError::malformed("unknown reason code"))?;
         if code.may_be_in(packet, from_server) {
             Ok(code)
         } else {
-            Err(DecodeError::protocol("reason code that this packet cannot carry"))
+            Err(ProtocolError::violation(
+                "reason code that this packet cannot carry",
+            ))
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::properties::{PropertyId, PutProperty, WriteProperties, put_section, read_diagnostics};
 use crate::reader::{Context, Reader};
@@ -48,7 +48,7 @@ impl SubAck {
         }
     }
 
-    pub(crate) fn decode(packet: PacketType, body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(packet: PacketType, body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let mut suback = Self::new(reader.packet_id()?, Vec::new());
         (suback.reason_string, suback.user_properties) = read_diagnostics(&mut reader, packet, context)?;
@@ -56,7 +56,7 @@ impl SubAck {
             let code = reader.u8()?;
             if !context.is_v5() && !matches!(code, 0..=2 | Self::FAILURE) {
                 // [MQTT-3.9.3-2 of 3.1.1]
-                return Err(DecodeError::malformed("return code that SUBACK does not have"));
+                return Err(ProtocolError::malformed("return code that SUBACK does not have"));
             }
             suback
                 .reason_codes

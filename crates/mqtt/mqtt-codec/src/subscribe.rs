@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::{DecodeError, Limit};
+use crate::error::{Limit, ProtocolError};
 use crate::packet::PacketType;
 use crate::properties::{Property, PropertyId, PutProperty, WriteProperties, put_section, read_section};
 use crate::reader::{Context, Reader};
@@ -65,11 +65,11 @@ pub enum RetainHandling {
 pub const FILTERS_MAX: usize = 1 << 18;
 
 /// Returns an error if a packet with this number of filters cannot have another one.
-pub(crate) fn check_count(filters: usize) -> Result<(), DecodeError> {
+pub(crate) fn check_count(filters: usize) -> Result<(), ProtocolError> {
     if filters < FILTERS_MAX {
         return Ok(());
     }
-    Err(DecodeError::beyond(
+    Err(ProtocolError::beyond(
         Limit::FiltersPerPacket,
         ReasonCode::QuotaExceeded,
         "more than 262,144 topic filters in one packet",
@@ -85,17 +85,17 @@ impl SubscriptionOptions {
         }
     }
 
-    fn decode(byte: u8, version: ProtocolVersion) -> Result<Self, DecodeError> {
+    fn decode(byte: u8, version: ProtocolVersion) -> Result<Self, ProtocolError> {
         let byte = match version {
             // MQTT 3.1 ignores the upper six bits.
             ProtocolVersion::V3_1 => byte & 0b11,
             // [MQTT-3-8.3-4 of 3.1.1]
             ProtocolVersion::V3_1_1 if byte & !0b11 != 0 => {
-                return Err(DecodeError::malformed("reserved bits of the requested QoS"));
+                return Err(ProtocolError::malformed("reserved bits of the requested QoS"));
             }
             // [MQTT-3.8.3-5]
             ProtocolVersion::V5 if byte & 0b1100_0000 != 0 => {
-                return Err(DecodeError::malformed(
+                return Err(ProtocolError::malformed(
                     "reserved bits of the subscription options",
                 ));
             }
@@ -104,15 +104,15 @@ impl SubscriptionOptions {
         let is_v5 = version == ProtocolVersion::V5;
         let Ok(qos) = QoS::try_from(byte & 0b11) else {
             return Err(match is_v5 {
-                true => DecodeError::protocol("maximum QoS 3"),
-                false => DecodeError::malformed("QoS 3"),
+                true => ProtocolError::violation("maximum QoS 3"),
+                false => ProtocolError::malformed("QoS 3"),
             });
         };
         let retain_handling = match byte >> 4 & 0b11 {
             0 => RetainHandling::SendAtSubscribe,
             1 => RetainHandling::SendIfNew,
             2 => RetainHandling::DoNotSend,
-            _ => return Err(DecodeError::protocol("retain handling 3")),
+            _ => return Err(ProtocolError::violation("retain handling 3")),
         };
         Ok(Self {
             qos,
@@ -133,7 +133,7 @@ impl SubscriptionOptions {
 }
 
 impl Subscribe {
-    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let mut subscribe = Self {
             packet_id: reader.packet_id()?,
@@ -152,12 +152,12 @@ impl Subscribe {
             let options = SubscriptionOptions::decode(reader.u8()?, context.version)?;
             if options.no_local && filter.starts_with("$share/") {
                 // [MQTT-3.8.3-4]
-                return Err(DecodeError::protocol("no local on a shared subscription"));
+                return Err(ProtocolError::violation("no local on a shared subscription"));
             }
             subscribe.filters.push(SubscribeFilter { filter, options });
         }
         if subscribe.filters.is_empty() {
-            return Err(DecodeError::protocol("SUBSCRIBE without a filter"));
+            return Err(ProtocolError::violation("SUBSCRIBE without a filter"));
         }
         Ok(subscribe)
     }

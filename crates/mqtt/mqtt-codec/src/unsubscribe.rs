@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use crate::error::DecodeError;
+use crate::error::ProtocolError;
 use crate::packet::PacketType;
 use crate::properties::{PutProperty, WriteProperties, put_section, read_section};
 use crate::reader::{Context, Reader};
@@ -23,7 +23,7 @@ pub struct Unsubscribe {
 }
 
 impl Unsubscribe {
-    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(body: &Bytes, context: &Context) -> Result<Self, ProtocolError> {
         let mut reader = Reader::new(body);
         let mut unsubscribe = Self {
             packet_id: reader.packet_id()?,
@@ -35,7 +35,7 @@ impl Unsubscribe {
             unsubscribe.filters.push(reader.string()?);
         }
         if unsubscribe.filters.is_empty() {
-            return Err(DecodeError::protocol("UNSUBSCRIBE without a filter"));
+            return Err(ProtocolError::violation("UNSUBSCRIBE without a filter"));
         }
         Ok(unsubscribe)
     }

@@ -38,7 +38,7 @@ fn check(table: &[Line]) {
     }
 }
 
-fn decode(receiver: Receiver, bytes: &[u8]) -> Result<Option<Packet>, DecodeError> {
+fn decode(receiver: Receiver, bytes: &[u8]) -> Result<Option<Packet>, mqtt_codec::ProtocolError> {
     let mut decoder = match receiver {
         New => Decoder::server(LIMITS),
         Client(version) => Decoder::client(version, LIMITS),

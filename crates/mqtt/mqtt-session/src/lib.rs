@@ -3,7 +3,6 @@
 //! the caller.
 
 mod aliases;
-mod error;
 mod explain;
 mod handshake;
 mod inbound;
@@ -14,8 +13,8 @@ mod send_window;
 mod session;
 mod subscribe;
 
-pub use error::ProtocolError;
 pub use handshake::{Handshake, ServerLimits};
+pub use mqtt_codec::ProtocolError;
 pub use outbound::{Delivery, DeliveryEnd, DeliveryOutcome, DeliveryRef};
 pub use publish_check::as_received;
 pub use session::{Action, DisallowedText, MISSED_PROPERTY, ResumedSession, Session};

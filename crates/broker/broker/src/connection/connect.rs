@@ -24,7 +24,7 @@ use mqtt_codec::{
     Auth, Connect, DecodeLimits, Decoder, Limit, Packet, PacketCounts, ProtocolVersion, ReasonCode,
     WriteQueue, encode,
 };
-use mqtt_session::{Handshake, ProtocolError};
+use mqtt_session::Handshake;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
@@ -466,8 +466,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                     return Ok(packet);
                 }
                 Ok(None) => {}
-                Err(error) => {
-                    let mut error = ProtocolError::from(error);
+                Err(mut error) => {
                     if error.limit == Some(Limit::PacketSize) {
                         error.limit = Some(Limit::PacketSizeBeforeConnect);
                     }

@@ -191,7 +191,7 @@ impl<S: Stream> Connection<S> {
         let packet = match self.contained(|this| this.socket.decode()) {
             Ok(Some(packet)) => packet,
             Ok(None) => return Ok(false),
-            Err(error) => return Err(End::Protocol(error.into())),
+            Err(error) => return Err(End::Protocol(error)),
         };
         if matches!(packet, Packet::PingReq) {
             self.release_buffers();

@@ -1,7 +1,7 @@
 //! Checks that the packets of a stream do not depend on how it is cut into reads.
 
 use bytes::Bytes;
-use mqtt_codec::{DecodeError, DecodeLimits, Decoder, Packet};
+use mqtt_codec::{DecodeLimits, Decoder, Packet, ProtocolError};
 
 /// Decodes a stream in one piece and in two, cut at the position that the first byte gives. The
 /// results must be equal.
@@ -18,7 +18,7 @@ pub(crate) fn split_stream(bytes: &[u8]) {
     );
 }
 
-fn collect(parts: &[&[u8]]) -> (Vec<Packet>, Option<DecodeError>) {
+fn collect(parts: &[&[u8]]) -> (Vec<Packet>, Option<ProtocolError>) {
     let mut decoder = Decoder::server(DecodeLimits::default());
     let mut packets = Vec::new();
     let mut pending = Vec::new();

@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use memory::{Account, SESSION_READ_BYTES};
-use mqtt_codec::{DecodeError, Decoder, Packet, Subscribe};
+use mqtt_codec::{Decoder, Packet, ProtocolError, Subscribe};
 use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 
@@ -92,7 +92,7 @@ impl<S: Stream> Socket<S> {
     }
 
     #[inline]
-    pub(super) fn decode(&mut self) -> Result<Option<Packet>, DecodeError> {
+    pub(super) fn decode(&mut self) -> Result<Option<Packet>, ProtocolError> {
         self.decoder.decode(&mut self.input)
     }
 
