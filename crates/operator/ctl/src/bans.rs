@@ -8,6 +8,7 @@ use config::TimeSpan;
 
 use super::Ctl;
 use super::arguments::{Noun, Paging};
+use super::columns::Column;
 use super::list::fetch_all;
 use super::transfer::{self, ExportFlags, ImportFlags};
 use terminal::{cell, span};
@@ -136,18 +137,15 @@ fn warn_of_unlikely_name(name: &str) {
 }
 
 fn list(ctl: &Ctl<'_>, flags: &BanFlags) -> anyhow::Result<ExitCode> {
-    let row = |ban: &BanView| {
-        [
-            cell(&ban.kind),
-            cell(&ban.value),
-            span(ban.expires_in_s),
-            cell(&ban.reason),
-        ]
-    };
+    let columns: [Column<BanView>; _] = [
+        ("KIND", |one| cell(&one.kind)),
+        ("BANNED", |one| cell(&one.value)),
+        ("ENDS IN", |one| span(one.expires_in_s)),
+        ("REASON", |one| cell(&one.reason)),
+    ];
     let query = ListQuery {
         filter: flags.filter.clone().unwrap_or_default(),
         ..ListQuery::default()
     };
-    let listed = fetch_all(ctl, routes::bans(&query), flags.paging.limit)?;
-    listed.print(ctl, ["KIND", "BANNED", "ENDS IN", "REASON"], row)
+    fetch_all(ctl, routes::bans(&query), flags.paging.limit)?.print(ctl, columns)
 }

@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use api::{
     Behind, BehindQuery, ClientCertificate, ClientDetail, ClientQuery, ClientView, ConnectionView, Covers,
     DisconnectQuery, LastDisconnect, NewSubscription, OneSubscription, QueuedView, RefusalQuery, Retire,
-    SessionAction, WillView, routes,
+    SessionAction, SlowSubscriber, WillView, routes,
 };
 use serde_json::Value;
 use terminal::{cell, facts, span, table};
 
 use super::arguments::{ClientFlags, ClientsCommand, Noun};
+use super::columns::{Column, table_of};
 use super::list::{fetch_all, print_notes};
 use super::{Ctl, parse, refusals, story, success, success_body, typed};
 
@@ -61,38 +62,22 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
 
 fn behind(ctl: &Ctl<'_>, limit: u16) -> anyhow::Result<ExitCode> {
     let limit = Some(limit.into());
+    let queues: [Column<ClientView>; _] = [
+        ("LONGEST QUEUE", |one| cell(&one.client_id)),
+        ("STATE", state),
+        ("QUEUED", |one| cell(&one.queued_messages)),
+        ("BYTES", |one| cell(&one.queued_bytes)),
+        ("OFFLINE FOR", offline_for),
+    ];
+    let subscribers: [Column<SlowSubscriber>; _] = [
+        ("SLOWEST SUBSCRIBER", |one| cell(&one.client_id)),
+        ("NODE", |one| cell(&one.node)),
+        ("BYTES WAITING", |one| cell(&one.waiting_bytes)),
+        ("IN FLIGHT", |one| cell(&one.in_flight)),
+        ("ADDRESS", |one| cell(&one.address)),
+    ];
     let behind = ctl.show(routes::behind(&BehindQuery { limit }), |behind: &Behind| {
-        let queues = behind.queues.iter().map(|one| {
-            [
-                cell(&one.client_id),
-                state(one),
-                cell(&one.queued_messages),
-                cell(&one.queued_bytes),
-                offline_for(one),
-            ]
-        });
-        let subscribers = behind.subscribers.iter().map(|one| {
-            [
-                cell(&one.client_id),
-                cell(&one.node),
-                cell(&one.waiting_bytes),
-                cell(&one.in_flight),
-                cell(&one.address),
-            ]
-        });
-        let queue_head = ["LONGEST QUEUE", "STATE", "QUEUED", "BYTES", "OFFLINE FOR"];
-        let subscriber_head = [
-            "SLOWEST SUBSCRIBER",
-            "NODE",
-            "BYTES WAITING",
-            "IN FLIGHT",
-            "ADDRESS",
-        ];
-        format!(
-            "{}\n{}",
-            table(queue_head, queues.collect()),
-            table(subscriber_head, subscribers.collect())
-        )
+        table_of(&behind.queues, queues) + "\n" + &table_of(&behind.subscribers, subscribers)
     })?;
     let Covers { shards, of, .. } = behind.covers;
     if shards < of {
@@ -162,30 +147,18 @@ pub(super) fn list(ctl: &Ctl<'_>, flags: &ClientFlags) -> anyhow::Result<ExitCod
         };
         listed.refusals = refusals::recent(ctl, search);
     }
-    let head = [
-        "CLIENT",
-        "STATE",
-        "NODE",
-        "USER",
-        "SUBSCRIPTIONS",
-        "QUEUED",
-        "BYTES",
-        "EXPIRES IN",
-        "ADDRESS",
+    let columns: [Column<ClientView>; _] = [
+        ("CLIENT", |one| cell(&one.client_id)),
+        ("STATE", state),
+        ("NODE", |one| cell(&one.node)),
+        ("USER", |one| cell(&one.user)),
+        ("SUBSCRIPTIONS", |one| cell(&one.subscriptions)),
+        ("QUEUED", |one| cell(&one.queued_messages)),
+        ("BYTES", |one| cell(&one.queued_bytes)),
+        ("EXPIRES IN", |one| span(one.expires_in_s)),
+        ("ADDRESS", |one| cell(&one.address)),
     ];
-    listed.print(ctl, head, |one: &ClientView| {
-        [
-            cell(&one.client_id),
-            state(one),
-            cell(&one.node),
-            cell(&one.user),
-            cell(&one.subscriptions),
-            cell(&one.queued_messages),
-            cell(&one.queued_bytes),
-            span(one.expires_in_s),
-            cell(&one.address),
-        ]
-    })
+    listed.print(ctl, columns)
 }
 
 fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
@@ -220,9 +193,7 @@ fn show(ctl: &Ctl<'_>, client: &str) -> anyhow::Result<ExitCode> {
         table(["SUBSCRIPTION", "QOS", "PERSISTENT"], rows.collect())
     ))?;
     if !detail.queue.is_empty() {
-        let rows = detail.queue.iter().map(queue_row).collect();
-        let head = ["DELIVERY", "QOS", "STATE", "EXPIRES IN", "BYTES", "TOPIC", "ID"];
-        ctl.write(&format!("\n{}", table(head, rows)))?;
+        ctl.write(&format!("\n{}", queue_table(&detail.queue)))?;
     }
     ctl.write(&story_section)?;
     ctl.write(&refusals::section(&refused)?)?;
@@ -302,20 +273,20 @@ fn certificate_facts(certificate: ClientCertificate) -> [(&'static str, String);
     ]
 }
 
-fn queue_row(message: &QueuedView) -> [String; 7] {
-    let state = match (message.received, message.sent_before) {
-        // QoS 2: the client has sent PUBREC.
-        (true, _) => "received",
-        (false, true) => "maybe sent",
-        (false, false) => "queued",
-    };
-    [
-        cell(&message.sequence),
-        cell(&message.qos),
-        state.to_owned(),
-        span(message.expires_in_s),
-        cell(&message.bytes),
-        cell(&message.topic),
-        cell(&message.receipt_id),
-    ]
+fn queue_table(queue: &[QueuedView]) -> String {
+    let columns: [Column<QueuedView>; _] = [
+        ("DELIVERY", |one| cell(&one.sequence)),
+        ("QOS", |one| cell(&one.qos)),
+        ("STATE", |one| match (one.received, one.sent_before) {
+            // QoS 2: the client has sent PUBREC.
+            (true, _) => "received".to_owned(),
+            (false, true) => "maybe sent".to_owned(),
+            (false, false) => "queued".to_owned(),
+        }),
+        ("EXPIRES IN", |one| span(one.expires_in_s)),
+        ("BYTES", |one| cell(&one.bytes)),
+        ("TOPIC", |one| cell(&one.topic)),
+        ("ID", |one| cell(&one.receipt_id)),
+    ];
+    table_of(queue, columns)
 }

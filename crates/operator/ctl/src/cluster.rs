@@ -3,10 +3,10 @@
 
 use std::process::ExitCode;
 
-use api::{CanStop, ClusterStatus, LeaveState, MemberState, routes};
-use terminal::table;
+use api::{CanStop, ClusterStatus, LeaveState, MemberState, MemberStatus, routes};
 
 use super::arguments::ClusterCommand;
+use super::columns::{Column, table_of};
 use super::{Ctl, exit_code, leave, scale_in};
 
 pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
@@ -73,32 +73,26 @@ fn can_stop(ctl: &Ctl<'_>, node: &str) -> anyhow::Result<ExitCode> {
 
 /// The members. The last column is left out if none names its machine.
 fn member_table(status: &ClusterStatus) -> String {
-    let rows = status.members.iter().map(|member| {
-        let role = match (member.leader, member.voter) {
-            (true, _) => "leader",
-            (false, true) => "follower",
-            (false, false) => "learner",
-        };
-        [
-            member.name.clone(),
-            member.state.as_str().to_owned(),
-            role.to_owned(),
-            member.shards_held.to_string(),
-            member.shards_led.to_string(),
-            or_dash(&member.address),
-            or_dash(&member.zone),
-            member.node_id.clone(),
-            or_dash(&member.machine),
-        ]
-    });
-    let head = [
-        "NAME", "STATE", "ROLE", "HELD", "LED", "ADDRESS", "ZONE", "ID", "MACHINE",
+    let columns: [Column<MemberStatus>; _] = [
+        ("NAME", |one| one.name.clone()),
+        ("STATE", |one| one.state.as_str().to_owned()),
+        ("ROLE", |one| match (one.leader, one.voter) {
+            (true, _) => "leader".to_owned(),
+            (false, true) => "follower".to_owned(),
+            (false, false) => "learner".to_owned(),
+        }),
+        ("HELD", |one| one.shards_held.to_string()),
+        ("LED", |one| one.shards_led.to_string()),
+        ("ADDRESS", |one| or_dash(&one.address)),
+        ("ZONE", |one| or_dash(&one.zone)),
+        ("ID", |one| one.node_id.clone()),
+        ("MACHINE", |one| or_dash(&one.machine)),
     ];
     if status.members.iter().any(|member| !member.machine.is_empty()) {
-        return table(head, rows.collect());
+        return table_of(&status.members, columns);
     }
-    let [head @ .., _] = head;
-    table(head, rows.map(|[row @ .., _]| row).collect())
+    let [columns @ .., _] = columns;
+    table_of(&status.members, columns)
 }
 
 fn shown(status: &ClusterStatus) -> String {
@@ -143,8 +137,6 @@ fn or_dash(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use api::MemberStatus;
-
     use super::*;
 
     fn member(name: &str, state: MemberState, leader: bool) -> MemberStatus {

@@ -12,6 +12,7 @@ use serde_json::json;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
 
 use super::Ctl;
+use super::columns::Column;
 use super::list::fetch_all;
 use super::search::SearchFlags;
 use super::streams::{GroupName, timestamp};
@@ -96,53 +97,23 @@ fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCo
         ..DeadLettersQuery::default()
     };
     let all = fetch_all(ctl, routes::dead_letters(&query), flags.paging.limit)?;
-    if name.starts_with("$integration/") {
-        let head = [
-            "ID",
-            "STORED AT",
-            "FAILED AT",
-            "PUBLISHER",
-            "BYTES",
-            "TOPIC",
-            "ANSWER",
-        ];
-        return all.print(ctl, head, |one: &DeadLetterView| {
-            let at = timestamp(one.failed_at_ms);
-            [
-                cell(&one.id),
-                timestamp(one.stored_at_ms),
-                at,
-                cell(&one.publisher),
-                cell(&one.bytes),
-                cell(&one.topic),
-                cell(&one.answer),
-            ]
-        });
-    }
-    let head = [
-        "ID",
-        "STORED AT",
-        "FAILED AT",
-        "DELIVERIES",
-        "MEMBER",
-        "PUBLISHER",
-        "BYTES",
-        "TOPIC",
-        "ANSWER",
+    let columns: [Column<DeadLetterView>; _] = [
+        ("ID", |one| cell(&one.id)),
+        ("STORED AT", |one| timestamp(one.stored_at_ms)),
+        ("FAILED AT", |one| timestamp(one.failed_at_ms)),
+        ("DELIVERIES", |one| cell(&one.deliveries)),
+        ("MEMBER", |one| cell(&one.member)),
+        ("PUBLISHER", |one| cell(&one.publisher)),
+        ("BYTES", |one| cell(&one.bytes)),
+        ("TOPIC", |one| cell(&one.topic)),
+        ("ANSWER", |one| cell(&one.answer)),
     ];
-    all.print(ctl, head, |one: &DeadLetterView| {
-        [
-            cell(&one.id),
-            timestamp(one.stored_at_ms),
-            timestamp(one.failed_at_ms),
-            cell(&one.deliveries),
-            cell(&one.member),
-            cell(&one.publisher),
-            cell(&one.bytes),
-            cell(&one.topic),
-            cell(&one.answer),
-        ]
-    })
+    if name.starts_with("$integration/") {
+        // An integration has neither deliveries nor members.
+        let [id, stored, failed, _, _, publisher, bytes, topic, answer] = columns;
+        return all.print(ctl, [id, stored, failed, publisher, bytes, topic, answer]);
+    }
+    all.print(ctl, columns)
 }
 
 fn details(detail: &DeadLetterDetail) -> String {

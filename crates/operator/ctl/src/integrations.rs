@@ -8,8 +8,9 @@ use api::{
     SkipRequest, TrialMessage, routes,
 };
 use clap::{Args, Subcommand};
-use terminal::{cell, facts, span, table};
+use terminal::{cell, facts, span};
 
+use super::columns::{Column, table_of};
 use super::dead_letters::{self, DeadLettersCommand};
 use super::search::{self, SearchFlags};
 use super::streams::{self, rate, report_incomplete, storage_facts, timestamp, total};
@@ -140,31 +141,22 @@ pub(super) fn run(ctl: &Ctl<'_>, command: Option<&IntegrationsCommand>) -> anyho
 
 fn list(all: &IntegrationList) -> String {
     report_incomplete(all.integrations.iter().map(|one| &one.stream));
-    let head = [
-        "NAME",
-        "KIND",
-        "STATE",
-        "NODE",
-        "BACKLOG",
-        "LAG",
-        "OUT/S",
-        "DEAD LETTERS",
-        "LAST ERROR",
+    let columns: [Column<IntegrationView>; _] = [
+        ("NAME", |one| cell(&one.name)),
+        ("KIND", |one| cell(&one.kind)),
+        ("STATE", |one| cell(&one.state)),
+        ("NODE", |one| cell(&one.node)),
+        ("BACKLOG", |one| {
+            cell(&(one.stream.backlog + one.lag_records.unwrap_or(0)))
+        }),
+        ("LAG", |one| span(one.stream.oldest_age_seconds)),
+        ("OUT/S", |one| {
+            rate(one.stream.finished_per_second + one.received_per_second)
+        }),
+        ("DEAD LETTERS", |one| cell(&one.stream.dead_letters)),
+        ("LAST ERROR", last_error),
     ];
-    let rows = all.integrations.iter().map(|one| {
-        [
-            cell(&one.name),
-            cell(&one.kind),
-            cell(&one.state),
-            cell(&one.node),
-            cell(&(one.stream.backlog + one.lag_records.unwrap_or(0))),
-            span(one.stream.oldest_age_seconds),
-            rate(one.stream.finished_per_second + one.received_per_second),
-            cell(&one.stream.dead_letters),
-            last_error(one),
-        ]
-    });
-    table(head, rows.collect())
+    table_of(&all.integrations, columns)
 }
 
 fn last_error(one: &IntegrationView) -> String {

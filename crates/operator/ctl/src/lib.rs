@@ -16,6 +16,7 @@ mod cancel;
 mod claims;
 mod clients;
 mod cluster;
+mod columns;
 mod comparison;
 mod connection;
 mod dead_letters;

@@ -7,8 +7,9 @@ use api::{Call, Covers, LIMIT_MAX, ListPage, Page, UserPage, UserView};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use terminal::{plain, table};
+use terminal::plain;
 
+use super::columns::{Column, table_of};
 use super::{Ctl, refusals, success, typed};
 
 /// Items that are printed together. Their columns are aligned.
@@ -151,20 +152,19 @@ impl<T: DeserializeOwned> Listed<T> {
     pub(super) fn print<const COLUMNS: usize>(
         mut self,
         ctl: &Ctl<'_>,
-        head: [&str; COLUMNS],
-        row: impl Fn(&T) -> [String; COLUMNS],
+        columns: [Column<T>; COLUMNS],
     ) -> anyhow::Result<ExitCode> {
         if ctl.is_json() {
             return self.print_json(ctl);
         }
-        let table_of = |items: &[Value]| {
-            let rows = items.iter().map(|item| typed(item).map(|item| row(&item)));
-            anyhow::Ok(table(head, rows.collect::<Result<_, _>>()?))
+        let text_of = |items: &[Value]| {
+            let items: Vec<T> = items.iter().map(typed).collect::<Result<_, _>>()?;
+            anyhow::Ok(table_of(&items, columns))
         };
-        ctl.write(&table_of(&self.items)?)?;
+        ctl.write(&text_of(&self.items)?)?;
         while self.cursor.left > 0 {
             self.fetch_part(ctl)?;
-            let text = table_of(&self.items)?;
+            let text = text_of(&self.items)?;
             let (_head, rows) = text.split_once('\n').unwrap_or_default();
             ctl.write(rows)?;
         }

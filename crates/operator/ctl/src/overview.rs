@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use api::{Alarm, LeaveState, NodeNumbers, Overview, Severity, routes};
 use terminal::{cell, plain, span, table};
 
+use super::columns::{Column, table_of};
 use super::node::state_name;
 use super::{Ctl, Endpoint, exit_code};
 
@@ -34,15 +35,6 @@ fn summary(overview: &Overview) -> String {
     let Overview {
         node, totals, nodes, ..
     } = overview;
-    let head = [
-        "NODE",
-        "CONNECTIONS",
-        "RECEIVED",
-        "SENT",
-        "DROPPED",
-        "UP FOR",
-        "DASHBOARD",
-    ];
     let is_lower_bound = nodes.iter().any(|node| node.subscriptions.is_none());
     let backup = match overview.cluster.backup_age_s {
         Some(age_s) => format!("last complete backup: {} ago\n", span(Some(age_s))),
@@ -60,7 +52,7 @@ fn summary(overview: &Overview) -> String {
         totals.queued_messages,
         totals.retained_messages,
         totals.backlog_messages,
-        table(head, nodes.iter().map(node_row).collect()),
+        node_table(nodes),
         room_table(nodes)
     )
 }
@@ -100,17 +92,21 @@ fn room_table(nodes: &[NodeNumbers]) -> String {
     )
 }
 
-fn node_row(node: &NodeNumbers) -> [String; 7] {
-    let known = |text: String| if node.answered { text } else { "?".to_owned() };
-    [
-        cell(&node.name),
-        known(cell(&node.connections)),
-        known(cell(&node.messages_received)),
-        known(cell(&node.messages_sent)),
-        known(cell(&node.messages_dropped)),
-        known(span(Some(node.uptime_s))),
-        cell(&node.dashboard_url),
-    ]
+fn node_table(nodes: &[NodeNumbers]) -> String {
+    let columns: [Column<NodeNumbers>; _] = [
+        ("NODE", |one| cell(&one.name)),
+        ("CONNECTIONS", |one| if_answered(one, cell(&one.connections))),
+        ("RECEIVED", |one| if_answered(one, cell(&one.messages_received))),
+        ("SENT", |one| if_answered(one, cell(&one.messages_sent))),
+        ("DROPPED", |one| if_answered(one, cell(&one.messages_dropped))),
+        ("UP FOR", |one| if_answered(one, span(Some(one.uptime_s)))),
+        ("DASHBOARD", |one| cell(&one.dashboard_url)),
+    ];
+    table_of(nodes, columns)
+}
+
+fn if_answered(node: &NodeNumbers, text: String) -> String {
+    if node.answered { text } else { "?".to_owned() }
 }
 
 fn alarm_lines(alarm: &Alarm, endpoint: &Endpoint) -> String {

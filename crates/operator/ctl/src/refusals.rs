@@ -4,9 +4,10 @@ use std::process::ExitCode;
 
 use api::{LIMIT_MAX, RefusalQuery, RefusalView, Refusals, routes};
 use serde_json::Value;
-use terminal::{cell, span, table};
+use terminal::{cell, span};
 
 use super::arguments::RefusalFlags;
+use super::columns::{Column, table_of};
 use super::list::print_notes;
 use super::{Ctl, items, typed};
 
@@ -73,26 +74,22 @@ pub(super) fn titled(title: &str, refusals: &[RefusalView]) -> String {
 }
 
 fn refusal_table(refusals: &[RefusalView]) -> String {
-    let rows = refusals.iter().map(|one| {
-        let code = one.reason_code.map(|code| format!("0x{code:02X}"));
-        [
-            span(Some(one.ago_s)),
-            cell(&one.count),
-            cell(&one.node),
-            cell(&one.action),
-            cell(&one.client_id),
-            cell(&one.user),
-            cell(&one.address),
-            cell(&one.topic),
-            code.unwrap_or_else(|| "-".to_owned()),
-            cell(&one.kind),
-            cell(&one.reason),
-        ]
-    });
-    let head = [
-        "AGO", "COUNT", "NODE", "ACTION", "CLIENT", "USER", "ADDRESS", "TOPIC", "CODE", "KIND", "REASON",
+    let columns: [Column<RefusalView>; _] = [
+        ("AGO", |one| span(Some(one.ago_s))),
+        ("COUNT", |one| cell(&one.count)),
+        ("NODE", |one| cell(&one.node)),
+        ("ACTION", |one| cell(&one.action)),
+        ("CLIENT", |one| cell(&one.client_id)),
+        ("USER", |one| cell(&one.user)),
+        ("ADDRESS", |one| cell(&one.address)),
+        ("TOPIC", |one| cell(&one.topic)),
+        ("CODE", |one| {
+            cell(&one.reason_code.map(|code| format!("0x{code:02X}")))
+        }),
+        ("KIND", |one| cell(&one.kind)),
+        ("REASON", |one| cell(&one.reason)),
     ];
-    table(head, rows.collect())
+    table_of(refusals, columns)
 }
 
 /// One line for each different advice, in the order of the table.

@@ -7,6 +7,7 @@ use api::{Encoding, OneTopic, RetainedQuery, RetainedView, TreeEntry, TreeQuery,
 use terminal::{cell, span};
 
 use super::arguments::{Noun, RetainedCommand, RetainedFlags};
+use super::columns::Column;
 use super::http::has_warned;
 use super::list::fetch_all;
 use super::progress::Progress;
@@ -56,21 +57,23 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<RetainedFlags, RetainedCommand>) ->
 }
 
 fn list(ctl: &Ctl<'_>, flags: &RetainedFlags) -> anyhow::Result<ExitCode> {
-    let head = ["TOPIC", "QOS", "BYTES", "EXPIRES IN", "PUBLISHER", "MESSAGE"];
     let query = RetainedQuery {
         filter: flags.filter.clone().unwrap_or_default(),
         ..RetainedQuery::default()
     };
-    fetch_all(ctl, routes::retained(&query), flags.paging.limit)?.print(ctl, head, |one: &RetainedView| {
-        [
-            cell(&one.topic),
-            cell(&one.qos),
-            cell(&one.bytes),
-            span(one.expires_in_s),
-            cell(&one.publisher),
-            preview(&one.payload, one.encoding, one.truncated),
-        ]
-    })
+    let columns: [Column<RetainedView>; _] = [
+        ("TOPIC", |one| cell(&one.topic)),
+        ("QOS", |one| cell(&one.qos)),
+        ("BYTES", |one| cell(&one.bytes)),
+        ("EXPIRES IN", |one| span(one.expires_in_s)),
+        ("PUBLISHER", |one| cell(&one.publisher)),
+        ("MESSAGE", payload_preview),
+    ];
+    fetch_all(ctl, routes::retained(&query), flags.paging.limit)?.print(ctl, columns)
+}
+
+fn payload_preview(message: &RetainedView) -> String {
+    preview(&message.payload, message.encoding, message.truncated)
 }
 
 fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
@@ -78,17 +81,23 @@ fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
         branch: branch.to_owned(),
         ..TreeQuery::default()
     };
-    let head = ["TOPIC", "BELOW", "STORED AT", "PUBLISHER", "MESSAGE"];
-    fetch_all(ctl, routes::retained_tree(&query), limit)?.print(ctl, head, |one: &TreeEntry| {
-        let message = one.message.as_ref();
-        [
-            cell(&one.topic),
-            cell(&message.is_none().then_some(one.count)),
-            cell(&message.and_then(|message| message.stored_at_ms).map(timestamp)),
-            cell(&message.map(|message| message.publisher.clone())),
-            cell(&message.map(|message| preview(&message.payload, message.encoding, message.truncated))),
-        ]
-    })
+    let columns: [Column<TreeEntry>; _] = [
+        ("TOPIC", |one| cell(&one.topic)),
+        ("BELOW", |one| cell(&one.message.is_none().then_some(one.count))),
+        ("STORED AT", |one| {
+            cell(
+                &one.message
+                    .as_ref()
+                    .and_then(|message| message.stored_at_ms)
+                    .map(timestamp),
+            )
+        }),
+        ("PUBLISHER", |one| {
+            cell(&one.message.as_ref().map(|message| message.publisher.clone()))
+        }),
+        ("MESSAGE", |one| cell(&one.message.as_ref().map(payload_preview))),
+    ];
+    fetch_all(ctl, routes::retained_tree(&query), limit)?.print(ctl, columns)
 }
 
 fn delete(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {

@@ -8,6 +8,7 @@ use terminal::cell;
 
 use super::Ctl;
 use super::arguments::Paging;
+use super::columns::Column;
 use super::list::fetch_all;
 use super::streams::timestamp;
 
@@ -42,27 +43,18 @@ pub(super) fn messages(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow
         until: flags.until.clone(),
         ..StoredMessagesQuery::default()
     };
-    let head = [
-        "ID",
-        "STORED AT",
-        "FINISHED",
-        "PUBLISHER",
-        "BYTES",
-        "TOPIC",
-        "MESSAGE",
+    let columns: [Column<StoredMessage>; _] = [
+        ("ID", |one| cell(&one.id)),
+        ("STORED AT", |one| timestamp(one.stored_at_ms)),
+        ("FINISHED", |one| cell(&one.is_finished)),
+        ("PUBLISHER", |one| cell(&one.publisher)),
+        ("BYTES", |one| cell(&one.bytes)),
+        ("TOPIC", |one| cell(&one.topic)),
+        ("MESSAGE", |one| {
+            preview(&one.payload, one.encoding, one.truncated)
+        }),
     ];
-    let found = fetch_all(ctl, routes::stored_messages(&query), flags.paging.limit)?;
-    found.print(ctl, head, |one: &StoredMessage| {
-        [
-            cell(&one.id),
-            timestamp(one.stored_at_ms),
-            cell(&one.is_finished),
-            cell(&one.publisher),
-            cell(&one.bytes),
-            cell(&one.topic),
-            preview(&one.payload, one.encoding, one.truncated),
-        ]
-    })
+    fetch_all(ctl, routes::stored_messages(&query), flags.paging.limit)?.print(ctl, columns)
 }
 
 /// The beginning of a payload, for a table.

@@ -9,6 +9,7 @@ use clap::Subcommand;
 use terminal::{cell, facts, span, table};
 
 use super::arguments::Noun;
+use super::columns::Column;
 use super::dead_letters::{self, DeadLettersCommand};
 use super::list::fetch_all;
 use super::search::{self, SearchFlags};
@@ -106,28 +107,17 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, SharesCommand>) -> any
 }
 
 fn list(ctl: &Ctl<'_>, flags: &StreamFlags) -> anyhow::Result<ExitCode> {
-    let head = [
-        "GROUP",
-        "BACKLOG",
-        "OLDEST",
-        "IN/S",
-        "OUT/S",
-        "CONNECTED",
-        "DEAD LETTERS",
-        "DECLARED",
+    let columns: [Column<StreamView>; _] = [
+        ("GROUP", |one| cell(&one.name)),
+        ("BACKLOG", |one| cell(&one.backlog)),
+        ("OLDEST", |one| span(one.oldest_age_seconds)),
+        ("IN/S", |one| rate(one.appended_per_second)),
+        ("OUT/S", |one| rate(one.finished_per_second)),
+        ("CONNECTED", |one| cell(&one.members.len())),
+        ("DEAD LETTERS", |one| cell(&one.dead_letters)),
+        ("DECLARED", |one| cell(&one.is_declared)),
     ];
-    streams::list(ctl, StreamKind::Group, flags, head, |group| {
-        [
-            cell(&group.name),
-            cell(&group.backlog),
-            span(group.oldest_age_seconds),
-            rate(group.appended_per_second),
-            rate(group.finished_per_second),
-            cell(&group.members.len()),
-            cell(&group.dead_letters),
-            cell(&group.is_declared),
-        ]
-    })
+    streams::list(ctl, StreamKind::Group, flags, columns)
 }
 
 fn details(group: &StreamView) -> String {

@@ -2,11 +2,12 @@
 
 use std::process::ExitCode;
 
-use api::{Story, routes};
+use api::{GroupDeadLetter, PastConnection, Story, routes};
 use serde_json::Value;
-use terminal::{cell, plain, span, table};
+use terminal::{cell, plain, span};
 
 use super::clients::disconnect_text;
+use super::columns::{Column, table_of};
 use super::streams::timestamp;
 use super::{Ctl, typed};
 
@@ -27,35 +28,29 @@ pub(super) fn section(ctl: &Ctl<'_>, client: &str) -> (Value, String) {
 
 fn text(story: &Story) -> String {
     let since = timestamp(story.since_ms);
-    let connections = story.connections.iter().map(|one| {
-        [
-            timestamp(one.ending.at_ms),
-            span(one.lasted_s),
-            cell(&one.node),
-            cell(&one.address),
-            cell(&one.user),
-            disconnect_text(&one.ending),
-        ]
-    });
+    let connections: [Column<PastConnection>; _] = [
+        ("ENDED AT", |one| timestamp(one.ending.at_ms)),
+        ("LASTED", |one| span(one.lasted_s)),
+        ("NODE", |one| cell(&one.node)),
+        ("ADDRESS", |one| cell(&one.address)),
+        ("USER", |one| cell(&one.user)),
+        ("END", |one| disconnect_text(&one.ending)),
+    ];
     let mut text = if story.connections.is_empty() {
         format!("No connection has ended since {since}. Earlier ones are not remembered.\n")
     } else {
-        let head = ["ENDED AT", "LASTED", "NODE", "ADDRESS", "USER", "END"];
-        let table = table(head, connections.collect());
+        let table = table_of(&story.connections, connections);
         format!("Last connections (nodes remember those since {since}):\n{table}")
     };
     if !story.dead_letters.is_empty() {
-        let letters = story.dead_letters.iter().map(|one| {
-            [
-                cell(&one.group),
-                cell(&one.letter.id),
-                timestamp(one.letter.failed_at_ms),
-                cell(&one.letter.topic),
-                cell(&one.letter.answer),
-            ]
-        });
-        let head = ["GROUP", "ID", "FAILED AT", "TOPIC", "ANSWER"];
-        text += &format!("\nIts dead letters:\n{}", table(head, letters.collect()));
+        let letters: [Column<GroupDeadLetter>; _] = [
+            ("GROUP", |one| cell(&one.group)),
+            ("ID", |one| cell(&one.letter.id)),
+            ("FAILED AT", |one| timestamp(one.letter.failed_at_ms)),
+            ("TOPIC", |one| cell(&one.letter.topic)),
+            ("ANSWER", |one| cell(&one.letter.answer)),
+        ];
+        text += &format!("\nIts dead letters:\n{}", table_of(&story.dead_letters, letters));
     }
     text.extend(story.notes.iter().map(|note| plain(note) + "\n"));
     text

@@ -8,11 +8,12 @@ use api::{
 };
 use clap::{Args, Subcommand};
 use config::{ByteSize, TimeSpan};
-use terminal::{cell, facts, span, table};
+use terminal::{cell, facts, span};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::arguments::Noun;
+use super::columns::{Column, table_of};
 use super::search::{self, SearchFlags};
 use super::{Ctl, typed};
 
@@ -122,12 +123,18 @@ pub(super) fn whole_seconds(text: &str) -> anyhow::Result<u64> {
 }
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, StreamsCommand>) -> anyhow::Result<ExitCode> {
-    let head = [
-        "STREAM", "MESSAGES", "BYTES", "OLDEST", "IN/S", "KEEP FOR", "FILTERS",
+    let columns: [Column<StreamView>; _] = [
+        ("STREAM", |one| cell(&one.name)),
+        ("MESSAGES", |one| cell(&one.messages)),
+        ("BYTES", |one| cell(&one.bytes)),
+        ("OLDEST", |one| span(one.oldest_age_seconds)),
+        ("IN/S", |one| rate(one.appended_per_second)),
+        ("KEEP FOR", keep_for),
+        ("FILTERS", |one| cell(&one.filters.join(" "))),
     ];
     match noun.command() {
-        None => list(ctl, StreamKind::Stream, &noun.flags, head, row),
-        Some(StreamsCommand::List(flags)) => list(ctl, StreamKind::Stream, flags, head, row),
+        None => list(ctl, StreamKind::Stream, &noun.flags, columns),
+        Some(StreamsCommand::List(flags)) => list(ctl, StreamKind::Stream, flags, columns),
         Some(StreamsCommand::Show(stream)) => show(ctl, &stream.name, |stream| Ok(details(stream))),
         Some(StreamsCommand::Messages { stream, search }) => search::messages(ctl, &stream.name, search),
         Some(StreamsCommand::Declare {
@@ -159,8 +166,7 @@ pub(super) fn list<const COLUMNS: usize>(
     ctl: &Ctl<'_>,
     kind: StreamKind,
     flags: &StreamFlags,
-    head: [&str; COLUMNS],
-    row: fn(&StreamView) -> [String; COLUMNS],
+    columns: [Column<StreamView>; COLUMNS],
 ) -> anyhow::Result<ExitCode> {
     let query = StreamsQuery {
         filter: flags.filter.clone().unwrap_or_default(),
@@ -168,7 +174,7 @@ pub(super) fn list<const COLUMNS: usize>(
         name: None,
     };
 
-    let rows = |list: &StreamList| table(head, list.streams.iter().map(row).collect());
+    let rows = |list: &StreamList| table_of(&list.streams, columns);
     report_incomplete(&ctl.show(routes::streams(&query), rows)?.streams);
     Ok(ExitCode::SUCCESS)
 }
@@ -202,18 +208,6 @@ pub(super) fn report_incomplete<'a>(streams: impl IntoIterator<Item = &'a Stream
         let name = cell(&stream.name);
         eprintln!("incomplete: a partition of {name} did not answer, so its numbers are too low");
     }
-}
-
-fn row(stream: &StreamView) -> [String; 7] {
-    [
-        cell(&stream.name),
-        cell(&stream.messages),
-        cell(&stream.bytes),
-        span(stream.oldest_age_seconds),
-        rate(stream.appended_per_second),
-        keep_for(stream),
-        cell(&stream.filters.join(" ")),
-    ]
 }
 
 fn details(stream: &StreamView) -> String {

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use terminal::{cell, plain, table};
 
 use super::arguments::{Noun, Paging};
+use super::columns::Column;
 use super::list::fetch_all;
 use super::streams::timestamp;
 use super::{Ctl, success};
@@ -81,35 +82,29 @@ fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
         filter: flags.filter.clone().unwrap_or_default(),
         ..TenantsQuery::default()
     };
-    let head = [
-        "TENANT",
-        "STATE",
-        "CONNECTIONS",
-        "SESSIONS",
-        "STORED BYTES",
-        "PUBLISHED",
-        "SENT",
-        "REFUSALS",
+    let columns: [Column<TenantView>; _] = [
+        ("TENANT", |one| cell(&one.name)),
+        ("STATE", |one| match one.suspension {
+            Some(_) => "suspended".to_owned(),
+            None => "active".to_owned(),
+        }),
+        ("CONNECTIONS", |one| cell(&one.connections)),
+        ("SESSIONS", |one| of_quota(one.sessions, one.quotas.sessions_max)),
+        ("STORED BYTES", |one| {
+            of_quota(one.stored_bytes(), one.quotas.stored_bytes_max)
+        }),
+        ("PUBLISHED", |one| cell(&one.published.messages)),
+        ("SENT", |one| cell(&one.sent.messages)),
+        ("REFUSALS", |one| cell(&one.refusals)),
     ];
-    fetch_all(ctl, routes::tenants(&query), flags.paging.limit)?.print(ctl, head, |one: &TenantView| {
-        let beside = |used: u64, max: u64| match max {
-            0 => cell(&used),
-            max => format!("{used} of {max}"),
-        };
-        [
-            cell(&one.name),
-            one.suspension
-                .as_ref()
-                .map_or("active", |_| "suspended")
-                .to_owned(),
-            cell(&one.connections),
-            beside(one.sessions, one.quotas.sessions_max),
-            beside(one.stored_bytes(), one.quotas.stored_bytes_max),
-            cell(&one.published.messages),
-            cell(&one.sent.messages),
-            cell(&one.refusals),
-        ]
-    })
+    fetch_all(ctl, routes::tenants(&query), flags.paging.limit)?.print(ctl, columns)
+}
+
+fn of_quota(used: u64, max: u64) -> String {
+    match max {
+        0 => cell(&used),
+        max => format!("{used} of {max}"),
+    }
 }
 
 fn details(tenant: &TenantView) -> String {

@@ -11,6 +11,7 @@ use terminal::{EXIT_NOT_FOUND, cell, span};
 
 use super::Ctl;
 use super::arguments::{Noun, Paging};
+use super::columns::Column;
 use super::list::fetch_all;
 
 #[derive(Debug, Default, PartialEq, Args)]
@@ -61,24 +62,22 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TimerFlags, TimersCommand>) -> anyh
 }
 
 fn list(ctl: &Ctl<'_>, flags: &TimerFlags) -> anyhow::Result<ExitCode> {
-    let head = ["ID", "DUE IN", "TOPIC", "KEY", "QOS", "BYTES", "PUBLISHER"];
     let query = TimersQuery {
         filter: flags.filter.clone().unwrap_or_default(),
         client: flags.client.clone().unwrap_or_default(),
         user: flags.user.clone().unwrap_or_default(),
         ..TimersQuery::default()
     };
-    fetch_all(ctl, routes::timers(&query), flags.paging.limit)?.print(ctl, head, |one: &TimerView| {
-        [
-            cell(&one.id),
-            span(Some(one.due_in_s)),
-            cell(&one.topic),
-            cell(&one.key),
-            cell(&one.qos),
-            cell(&one.bytes),
-            cell(&one.publisher),
-        ]
-    })
+    let columns: [Column<TimerView>; _] = [
+        ("ID", |one| cell(&one.id)),
+        ("DUE IN", |one| span(Some(one.due_in_s))),
+        ("TOPIC", |one| cell(&one.topic)),
+        ("KEY", |one| cell(&one.key)),
+        ("QOS", |one| cell(&one.qos)),
+        ("BYTES", |one| cell(&one.bytes)),
+        ("PUBLISHER", |one| cell(&one.publisher)),
+    ];
+    fetch_all(ctl, routes::timers(&query), flags.paging.limit)?.print(ctl, columns)
 }
 
 fn cancel(ctl: &Ctl<'_>, flags: &CancelFlags) -> anyhow::Result<ExitCode> {

@@ -8,6 +8,7 @@ use api::{
 use terminal::{cell, plain};
 
 use super::arguments::{RouteFlags, SubscriptionFlags};
+use super::columns::Column;
 use super::list::fetch_all;
 use super::{Ctl, success};
 
@@ -17,20 +18,14 @@ pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow:
         client: flags.client.clone().unwrap_or_default(),
         ..TopicQuery::default()
     };
-    let head = ["CLIENT", "FILTER", "QOS", "PERSISTENT", "NODE"];
-    fetch_all(ctl, routes::subscriptions(&query), flags.paging.limit)?.print(
-        ctl,
-        head,
-        |one: &SubscriptionView| {
-            [
-                cell(&one.client_id),
-                cell(&one.filter),
-                cell(&one.qos),
-                cell(&one.kept),
-                cell(&one.node),
-            ]
-        },
-    )
+    let columns: [Column<SubscriptionView>; _] = [
+        ("CLIENT", |one| cell(&one.client_id)),
+        ("FILTER", |one| cell(&one.filter)),
+        ("QOS", |one| cell(&one.qos)),
+        ("PERSISTENT", |one| cell(&one.kept)),
+        ("NODE", |one| cell(&one.node)),
+    ];
+    fetch_all(ctl, routes::subscriptions(&query), flags.paging.limit)?.print(ctl, columns)
 }
 
 pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCode> {
@@ -38,20 +33,20 @@ pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCo
         filter: flags.filter.clone().unwrap_or_default(),
         ..TopicQuery::default()
     };
-    let head = ["FILTER", "NODES", "SHARDS", "LOCAL", "MEMBERS", "PATTERN"];
-    fetch_all(ctl, routes::routes(&query), flags.paging.limit)?.print(ctl, head, |one: &RouteView| {
-        let node = |node: &RouteNode| cell(&node.name) + if node.qos_0_only { "(QoS 0)" } else { "" };
-        let nodes: Vec<String> = one.nodes.iter().map(node).collect();
-        let shards: Vec<String> = one.shards.iter().map(u32::to_string).collect();
-        [
-            cell(&one.filter),
-            cell(&nodes.join(",")),
-            cell(&shards.join(",")),
-            cell(&one.connections_here),
-            cell(&one.members),
-            cell(&one.pattern),
-        ]
-    })
+    let columns: [Column<RouteView>; _] = [
+        ("FILTER", |one| cell(&one.filter)),
+        ("NODES", |one| {
+            let node = |node: &RouteNode| cell(&node.name) + if node.qos_0_only { "(QoS 0)" } else { "" };
+            cell(&Vec::from_iter(one.nodes.iter().map(node)).join(","))
+        }),
+        ("SHARDS", |one| {
+            cell(&Vec::from_iter(one.shards.iter().map(u32::to_string)).join(","))
+        }),
+        ("LOCAL", |one| cell(&one.connections_here)),
+        ("MEMBERS", |one| cell(&one.members)),
+        ("PATTERN", |one| cell(&one.pattern)),
+    ];
+    fetch_all(ctl, routes::routes(&query), flags.paging.limit)?.print(ctl, columns)
 }
 
 pub(super) fn explain(

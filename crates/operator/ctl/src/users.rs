@@ -9,11 +9,19 @@ use clap::{Args, Subcommand};
 
 use super::Ctl;
 use super::arguments::{Noun, Paging};
+use super::columns::Column;
 use super::list::fetch_all;
 use super::transfer::{self, ExactFlags, ExportFlags, ImportFlags};
 use access_lists::users;
 use terminal::read_password;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain};
+
+const USER_COLUMNS: [Column<UserView>; 4] = [
+    ("USER", |one| cell(&one.name)),
+    ("PASSWORD", |one| cell(&one.hash)),
+    ("SCRAM", |one| cell(&one.scram)),
+    ("GROUPS", |one| plain(&one.groups.join(","))),
+];
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct UserFlags {
@@ -191,15 +199,6 @@ fn ask_for_password(ctl: &Ctl<'_>, scram: bool) -> anyhow::Result<UserRequest> {
     })
 }
 
-fn cells(user: &UserView) -> [String; 4] {
-    [
-        cell(&user.name),
-        cell(&user.hash),
-        cell(&user.scram),
-        plain(&user.groups.join(",")),
-    ]
-}
-
 fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
     let query = ListQuery {
         filter: flags.filter.clone().unwrap_or_default(),
@@ -207,14 +206,14 @@ fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
         claim: flags.claim.clone().unwrap_or_default(),
         ..ListQuery::default()
     };
-    let head = ["USER", "PASSWORD", "SCRAM", "GROUPS"];
-    fetch_all(ctl, routes::users(&query), flags.paging.limit)?.print(ctl, head, cells)
+    fetch_all(ctl, routes::users(&query), flags.paging.limit)?.print(ctl, USER_COLUMNS)
 }
 
 fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
     ctl.show(routes::user(name), |user: &UserView| {
         let names = ["user", "password", "scram", "groups"];
-        let mut rows: Vec<_> = names.into_iter().zip(cells(user)).collect();
+        let cells = USER_COLUMNS.map(|(_, cell)| cell(user));
+        let mut rows: Vec<_> = names.into_iter().zip(cells).collect();
         for (name, values) in &user.claims {
             let values: Vec<&str> = values.keys().map(String::as_str).collect();
             rows.push(("claim", plain(&format!("{name}={}", values.join(",")))));
@@ -225,8 +224,11 @@ fn show(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
 }
 
 fn list_groups(ctl: &Ctl<'_>, paging: &Paging) -> anyhow::Result<ExitCode> {
-    let row = |group: &GroupView| [cell(&group.name), cell(&group.members)];
-    fetch_all(ctl, routes::groups(&ListQuery::default()), paging.limit)?.print(ctl, ["GROUP", "MEMBERS"], row)
+    let columns: [Column<GroupView>; _] = [
+        ("GROUP", |one| cell(&one.name)),
+        ("MEMBERS", |one| cell(&one.members)),
+    ];
+    fetch_all(ctl, routes::groups(&ListQuery::default()), paging.limit)?.print(ctl, columns)
 }
 
 fn add_members(ctl: &Ctl<'_>, members: &Members) -> anyhow::Result<ExitCode> {
