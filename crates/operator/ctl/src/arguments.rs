@@ -18,13 +18,17 @@ use super::bans::{BanFlags, BansCommand};
 use super::claims::ClaimsCommand;
 use super::endpoint::TlsFlags;
 use super::integrations::IntegrationsCommand;
+use super::leave::LeaveFlags;
 use super::publish::PublishFlags;
 use super::rules::RulesCommand;
+use super::scale_in::ScaleInFlags;
 use super::shares::SharesCommand;
 use super::streams::{StreamFlags, StreamsCommand};
 use super::tenants::{TenantFlags, TenantsCommand};
 use super::timers::{TimerFlags, TimersCommand};
 use super::top::TopFlags;
+use super::topics::ExplainFlags;
+use super::trace::TraceFlags;
 use super::users::{GroupsCommand, UserFlags, UsersCommand};
 
 /// Default of `--limit`.
@@ -184,19 +188,7 @@ pub(crate) enum CtlAbout {
     Routes(Noun<RouteFlags>),
     /// Show where a message would be delivered if it were published on this node. Publishes
     /// nothing.
-    Explain {
-        /// Topic of the message.
-        topic: String,
-        /// QoS of the message.
-        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
-        qos: u8,
-        /// Also check whether this client may publish the message, and which access rule decides.
-        #[arg(long, value_name = "ID", conflicts_with = "user")]
-        client: Option<String>,
-        /// Also check whether this user may publish the message.
-        #[arg(long, value_name = "NAME")]
-        user: Option<String>,
-    },
+    Explain(ExplainFlags),
     /// List, show, delete, back up and restore retained messages.
     Retained(Noun<RetainedFlags, RetainedCommand>),
     /// List and cancel timers: messages to `$delayed/SECONDS/TOPIC` that are not due yet.
@@ -220,20 +212,7 @@ pub(crate) enum CtlAbout {
     /// its time, direction, type, packet identifier, topic, flags, reason codes and size. Connects,
     /// disconnects and denied operations are included; passwords are not.
     #[command(group = clap::ArgGroup::new("subject").required(true))]
-    Trace {
-        /// Exact client id.
-        #[arg(long, value_name = "ID", group = "subject")]
-        client: Option<String>,
-        /// A topic filter.
-        #[arg(long, value_name = "FILTER", group = "subject")]
-        topic: Option<String>,
-        /// Also show the first 4 KiB of each payload.
-        #[arg(long)]
-        payloads: bool,
-        /// Duration of the trace, one hour at the most.
-        #[arg(long = "for", value_name = "TIME", default_value = "60s")]
-        within: TimeSpan,
-    },
+    Trace(TraceFlags),
     /// Show the log level, or change it until the next start.
     Log {
         /// New log level, such as `debug` or `info,broker=debug`.
@@ -586,41 +565,12 @@ pub(crate) enum ClusterCommand {
     /// Remove this node from the cluster for good: it disconnects its clients and hands its data to
     /// the other nodes. Not needed for a restart. An interrupted command can be repeated; the node
     /// goes on leaving meanwhile. Exit code 3: the node has not left yet.
-    Leave {
-        /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
-        /// fewer replicas.
-        #[arg(long)]
-        fewer_copies: bool,
-        /// Permit this while another member is down.
-        #[arg(long)]
-        beside_down: bool,
-        /// Stop watching after this time without progress. The node goes on leaving.
-        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "5m")]
-        stalled_after: Duration,
-        /// Stop watching after this time in total. The node goes on leaving.
-        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1d")]
-        within: Duration,
-    },
+    Leave(LeaveFlags),
     /// Shrink the cluster: remove nodes for good, one after the other, until --to are left. Nodes
     /// with the highest ordinal in their name go first, as in a StatefulSet; without ordinals, the
     /// last by name. Run it against a node that stays. An interrupted command can be repeated. Exit
     /// code 3: not finished in time.
-    ScaleIn {
-        /// Number of nodes to keep.
-        #[arg(long, value_name = "COUNT")]
-        to: u32,
-        /// Only show which nodes would be removed.
-        #[arg(long)]
-        dry_run: bool,
-        /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
-        /// fewer replicas.
-        #[arg(long)]
-        fewer_copies: bool,
-        /// Stop after this time. A node that is leaving goes on leaving.
-        #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
-        #[arg(conflicts_with = "dry_run")]
-        within: Duration,
-    },
+    ScaleIn(ScaleInFlags),
     /// Remove a node that is down and will never come back.
     Forget {
         /// Name or id of the node, as shown by `flotilla ctl cluster status`.

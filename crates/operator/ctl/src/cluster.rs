@@ -14,30 +14,8 @@ pub(super) fn run(ctl: &Ctl<'_>, command: &ClusterCommand) -> anyhow::Result<Exi
         ClusterCommand::Status => status(ctl),
         ClusterCommand::Open(flags) => super::backup::opening::run(ctl, flags),
         ClusterCommand::CanStop { node } => can_stop(ctl, node),
-        ClusterCommand::Leave {
-            fewer_copies,
-            beside_down,
-            stalled_after,
-            within,
-        } => {
-            let limits = leave::WatchLimits {
-                stalled: *stalled_after,
-                within: *within,
-            };
-            leave::run(ctl, *fewer_copies, *beside_down, &limits)
-        }
-        ClusterCommand::ScaleIn {
-            to,
-            dry_run,
-            fewer_copies,
-            within,
-        } => {
-            if *dry_run {
-                scale_in::preview(ctl, *to, *fewer_copies)
-            } else {
-                scale_in::run(ctl, *to, *fewer_copies, *within)
-            }
-        }
+        ClusterCommand::Leave(flags) => leave::run(ctl, flags),
+        ClusterCommand::ScaleIn(flags) => scale_in::run(ctl, flags),
         ClusterCommand::Forget { node } => ctl.change(routes::forget(node)),
     }
 }

@@ -5,33 +5,39 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use api::{Leave, LeaveState, LeaveTerms, routes};
+use clap::Args;
 
+use super::arguments::duration;
 use super::{Ctl, exit_code, one_node};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Limits for watching the node leave.
-pub(super) struct WatchLimits {
-    /// Longest time without progress.
-    pub(super) stalled: Duration,
-    /// Longest time in total.
-    pub(super) within: Duration,
+#[derive(Debug, Args)]
+pub(crate) struct LeaveFlags {
+    /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
+    /// fewer replicas.
+    #[arg(long)]
+    fewer_copies: bool,
+    /// Permit this while another member is down.
+    #[arg(long)]
+    beside_down: bool,
+    /// Stop watching after this time without progress. The node goes on leaving.
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "5m")]
+    stalled_after: Duration,
+    /// Stop watching after this time in total. The node goes on leaving.
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1d")]
+    within: Duration,
 }
 
 /// Prints a line after each change. With JSON output, prints only the final state.
-pub(super) fn run(
-    ctl: &Ctl<'_>,
-    fewer_copies: bool,
-    beside_down: bool,
-    limits: &WatchLimits,
-) -> anyhow::Result<ExitCode> {
+pub(super) fn run(ctl: &Ctl<'_>, flags: &LeaveFlags) -> anyhow::Result<ExitCode> {
     one_node::identify(ctl)?;
     let begun = Instant::now();
     let mut moved = begun;
     let mut before: Option<Leave> = None;
     let mut found = ctl.ask(routes::leave(&LeaveTerms {
-        fewer_copies,
-        beside_down,
+        fewer_copies: flags.fewer_copies,
+        beside_down: flags.beside_down,
     }))?;
     loop {
         let has_left = found.state == LeaveState::Left;
@@ -41,8 +47,8 @@ pub(super) fn run(
                 ctl.write(&line(&found))?;
             }
         }
-        let is_stalled = moved.elapsed() >= limits.stalled;
-        let is_late = begun.elapsed() >= limits.within;
+        let is_stalled = moved.elapsed() >= flags.stalled_after;
+        let is_late = begun.elapsed() >= flags.within;
         if has_left || is_stalled || is_late {
             if ctl.is_json() {
                 ctl.write_json(&found)?;

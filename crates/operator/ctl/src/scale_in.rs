@@ -5,14 +5,34 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use api::{MemberStatus, ScaleIn, ScaleInState, TargetSize, routes};
+use clap::Args;
 
+use super::arguments::duration;
 use super::{Ctl, exit_code, success};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+#[derive(Debug, Args)]
+pub(crate) struct ScaleInFlags {
+    /// Number of nodes to keep.
+    #[arg(long, value_name = "COUNT")]
+    to: u32,
+    /// Only show which nodes would be removed.
+    #[arg(long)]
+    dry_run: bool,
+    /// Permit fewer remaining nodes than `cluster.replication_factor`, so that shards have
+    /// fewer replicas.
+    #[arg(long)]
+    fewer_copies: bool,
+    /// Stop after this time. A node that is leaving goes on leaving.
+    #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1h")]
+    #[arg(conflicts_with = "dry_run")]
+    within: Duration,
+}
+
 /// Shows which nodes would be removed, without changing anything.
-pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Result<ExitCode> {
-    let found = ctl.ask(routes::scale_in(&TargetSize { to, fewer_copies }))?;
+fn preview(ctl: &Ctl<'_>, size: &TargetSize) -> anyhow::Result<ExitCode> {
+    let found = ctl.ask(routes::scale_in(size))?;
     let lines = found
         .going
         .iter()
@@ -24,9 +44,15 @@ pub(super) fn preview(ctl: &Ctl<'_>, to: u32, fewer_copies: bool) -> anyhow::Res
 
 /// Removes nodes until `to` are left. Prints a line after each change; with JSON output, prints
 /// only the final state.
-pub(super) fn run(ctl: &Ctl<'_>, to: u32, fewer_copies: bool, within: Duration) -> anyhow::Result<ExitCode> {
-    let deadline = Instant::now() + within;
-    let size = TargetSize { to, fewer_copies };
+pub(super) fn run(ctl: &Ctl<'_>, flags: &ScaleInFlags) -> anyhow::Result<ExitCode> {
+    let size = TargetSize {
+        to: flags.to,
+        fewer_copies: flags.fewer_copies,
+    };
+    if flags.dry_run {
+        return preview(ctl, &size);
+    }
+    let deadline = Instant::now() + flags.within;
     let mut before: Option<ScaleIn> = None;
     loop {
         let mut found = ctl.ask(routes::scale_in(&size))?;

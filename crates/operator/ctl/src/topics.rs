@@ -5,12 +5,28 @@ use std::process::ExitCode;
 use api::{
     AccessView, ExplainQuery, Explanation, RouteNode, RouteView, SubscriptionView, TopicQuery, routes,
 };
+use clap::Args;
 use terminal::{cell, plain};
 
 use super::arguments::{RouteFlags, SubscriptionFlags};
 use super::columns::Column;
 use super::list::fetch_all;
 use super::{Ctl, success};
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainFlags {
+    /// Topic of the message.
+    topic: String,
+    /// QoS of the message.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
+    qos: u8,
+    /// Also check whether this client may publish the message, and which access rule decides.
+    #[arg(long, value_name = "ID", conflicts_with = "user")]
+    client: Option<String>,
+    /// Also check whether this user may publish the message.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+}
 
 pub(super) fn subscriptions(ctl: &Ctl<'_>, flags: &SubscriptionFlags) -> anyhow::Result<ExitCode> {
     let query = TopicQuery {
@@ -49,19 +65,12 @@ pub(super) fn routes(ctl: &Ctl<'_>, flags: &RouteFlags) -> anyhow::Result<ExitCo
     fetch_all(ctl, routes::routes(&query), flags.paging.limit)?.print(ctl, columns)
 }
 
-pub(super) fn explain(
-    ctl: &Ctl<'_>,
-    topic: &str,
-    qos: u8,
-    client: Option<String>,
-    user: Option<String>,
-) -> anyhow::Result<ExitCode> {
-    let topic = topic.to_owned();
+pub(super) fn explain(ctl: &Ctl<'_>, flags: &ExplainFlags) -> anyhow::Result<ExitCode> {
     let reply = ctl.ask_json(routes::explain(&ExplainQuery {
-        topic,
-        qos,
-        client,
-        user,
+        topic: flags.topic.clone(),
+        qos: flags.qos,
+        client: flags.client.clone(),
+        user: flags.user.clone(),
     }))?;
     if ctl.is_json() {
         return ctl.write_json(&reply.json).map(success);

@@ -5,23 +5,34 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use api::{Encoding, TraceLine, TraceQuery, routes};
+use clap::Args;
 use config::TimeSpan;
 
 use super::{Ctl, parse};
 use terminal::{Cell, plain};
 
-pub(super) fn run(
-    ctl: &Ctl<'_>,
-    client: Option<&str>,
-    topic: Option<&str>,
+#[derive(Debug, Args)]
+pub(crate) struct TraceFlags {
+    /// Exact client id.
+    #[arg(long, value_name = "ID", group = "subject")]
+    client: Option<String>,
+    /// A topic filter.
+    #[arg(long, value_name = "FILTER", group = "subject")]
+    topic: Option<String>,
+    /// Also show the first 4 KiB of each payload.
+    #[arg(long)]
     payloads: bool,
+    /// Duration of the trace, one hour at the most.
+    #[arg(long = "for", value_name = "TIME", default_value = "60s")]
     within: TimeSpan,
-) -> anyhow::Result<ExitCode> {
+}
+
+pub(super) fn run(ctl: &Ctl<'_>, flags: &TraceFlags) -> anyhow::Result<ExitCode> {
     let query = TraceQuery {
-        client: client.map(str::to_owned),
-        topic: topic.filter(|_| client.is_none()).map(str::to_owned),
-        payloads,
-        seconds: Some(u32::try_from(within.get().as_millis().div_ceil(1000)).unwrap_or(u32::MAX)),
+        client: flags.client.clone(),
+        topic: flags.topic.clone(),
+        payloads: flags.payloads,
+        seconds: Some(u32::try_from(flags.within.get().as_millis().div_ceil(1000)).unwrap_or(u32::MAX)),
     };
 
     let mut is_over = false;

@@ -46,13 +46,22 @@ pub(crate) struct ImportFlags {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ExactFlags {
+pub(crate) struct UserImportFlags {
+    /// Hash plain passwords with salted SHA-256, not argon2id. Only for random passwords of at
+    /// least 20 characters.
+    #[arg(long)]
+    fast_hash: bool,
+    /// Also store a verifier for SCRAM-SHA-256 for each plain password.
+    #[arg(long, conflicts_with = "fast_hash")]
+    scram: bool,
     /// List the users that the file lacks, and remove them. With --dry-run, only list them.
     #[arg(long)]
     exact: bool,
     /// Remove only users of this tenant.
     #[arg(long, value_name = "NAME", requires = "exact")]
     tenant: Option<String>,
+    #[command(flatten)]
+    import: ImportFlags,
 }
 
 #[derive(Debug, Args)]
@@ -101,25 +110,16 @@ fn read_text(file: Option<&Path>) -> anyhow::Result<String> {
     Ok(text_file::decode(&bytes)?)
 }
 
-pub(super) fn import_users(
-    ctl: &Ctl<'_>,
-    flags: &ImportFlags,
-    ExactFlags { exact, tenant }: &ExactFlags,
-    fast_hash: bool,
-    scram: bool,
-) -> anyhow::Result<ExitCode> {
-    if let Some(flags) = flags.as_restore(Part::Users) {
+pub(super) fn import_users(ctl: &Ctl<'_>, options: &UserImportFlags) -> anyhow::Result<ExitCode> {
+    let (flags, fast_hash) = (&options.import, options.fast_hash);
+    let tenant = options.tenant.as_deref();
+    if let Some(mut flags) = flags.as_restore(Part::Users) {
         ensure!(tenant.is_none(), "a backup has its own scope: leave out --tenant");
-        return restore::run(
-            ctl,
-            &RestoreFlags {
-                exact: *exact,
-                ..flags
-            },
-        );
+        flags.exact = options.exact;
+        return restore::run(ctl, &flags);
     }
     let mut all = flags.read(|text| users::read(text, &flags.skip_columns, fast_hash))?;
-    for user in all.iter_mut().filter(|_| scram) {
+    for user in all.iter_mut().filter(|_| options.scram) {
         let is_ascii = user.password.as_deref().is_none_or(str::is_ascii);
         ensure!(
             is_ascii,
@@ -133,13 +133,13 @@ pub(super) fn import_users(
     }
     let count = all.len();
     let mut removals = None;
-    if *exact {
+    if options.exact {
         ensure!(
             count > 0,
             "nothing was imported: the file has no users, so --exact would remove all"
         );
         let names = all.iter().map(|user| user.name.as_str()).collect();
-        let found = Removals::of_users(ctl, &Scope::of(ctl, tenant.as_deref())?, &names)?;
+        let found = Removals::of_users(ctl, &Scope::of(ctl, tenant)?, &names)?;
         removals = Some((found.show(), found));
     }
     let mut weight = 0;

@@ -11,7 +11,7 @@ use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::columns::Column;
 use super::list::fetch_all;
-use super::transfer::{self, ExactFlags, ExportFlags, ImportFlags};
+use super::transfer::{self, ExportFlags, UserImportFlags};
 use access_lists::users;
 use terminal::read_password;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain};
@@ -87,19 +87,7 @@ pub(crate) enum UsersCommand {
     },
     /// Add and change users from a password file, or from CSV or JSON with the columns `name`,
     /// `password` or `password_hash`, `groups` and `claims`. An interrupted import can be repeated.
-    Import {
-        /// Hash plain passwords with salted SHA-256, not argon2id. Only for random passwords of at
-        /// least 20 characters.
-        #[arg(long)]
-        fast_hash: bool,
-        /// Also store a verifier for SCRAM-SHA-256 for each plain password.
-        #[arg(long, conflicts_with = "fast_hash")]
-        scram: bool,
-        #[command(flatten)]
-        exact: ExactFlags,
-        #[command(flatten)]
-        flags: ImportFlags,
-    },
+    Import(UserImportFlags),
     /// Write all users with their password hashes, groups and claims.
     Export(ExportFlags),
 }
@@ -163,12 +151,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             }
             ctl.done()
         }
-        Some(UsersCommand::Import {
-            fast_hash,
-            scram,
-            exact,
-            flags,
-        }) => transfer::import_users(ctl, flags, exact, *fast_hash, *scram),
+        Some(UsersCommand::Import(flags)) => transfer::import_users(ctl, flags),
         Some(UsersCommand::Export(flags)) => transfer::export(ctl, List::Users, flags),
     }
 }
