@@ -240,12 +240,9 @@ fn skip(ctl: &Ctl<'_>, name: &str, id: Option<String>) -> anyhow::Result<ExitCod
         name: name.to_owned(),
         id,
     };
-    let reply = ctl.ask_json(routes::skip_message(&request))?;
-    if ctl.is_json() {
-        return ctl.write_json(&reply.json).map(success);
-    }
-    ctl.write(&facts(&message_facts("skipped message", &reply.typed()?)))
-        .map(success)
+    let text = |message: &RetriedMessage| facts(&message_facts("skipped message", message));
+    ctl.show(routes::skip_message(&request), text)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn try_message(ctl: &Ctl<'_>, message: &TrialMessage) -> anyhow::Result<ExitCode> {

@@ -195,9 +195,10 @@ impl<'a> Ctl<'a> {
         self.exchange(call, &mut http::ask)
     }
 
-    /// Sends a request, and passes each line of the response to `show` as it arrives.
+    /// Sends a request, and passes the JSON of each event in the response to `show` as it arrives.
     fn follow(&self, call: Call, mut show: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let answer = self.exchange(call, &mut |request| http::follow(request, &mut show))?;
+        let mut show_event = |line: &str| line.strip_prefix("data: ").map_or(Ok(()), &mut show);
+        let answer = self.exchange(call, &mut |request| http::follow(request, &mut show_event))?;
         success_body(answer).map(drop)
     }
 

@@ -174,12 +174,9 @@ pub(super) fn watch(ctl: &Ctl<'_>, filter: &str, client: Option<&str>) -> anyhow
         filter: filter.to_owned(),
         client: client.map(str::to_owned),
     };
-    ctl.follow(routes::watch(&query), |line| {
-        let Some(json) = line.strip_prefix("data: ") else {
-            return Ok(());
-        };
+    ctl.follow(routes::watch(&query), |json| {
         if ctl.is_json() {
-            return ctl.write(&format!("{json}\n")).map(drop);
+            return ctl.write(&format!("{json}\n"));
         }
         let message: Watched = parse(json)?;
         ctl.write(&format!(
@@ -189,7 +186,6 @@ pub(super) fn watch(ctl: &Ctl<'_>, filter: &str, client: Option<&str>) -> anyhow
             plain(&message.topic),
             plain(&message.payload)
         ))
-        .map(drop)
     })?;
     anyhow::bail!(
         "the watch has ended: the node has stopped, the token is no longer valid, or another tenant needed its place"

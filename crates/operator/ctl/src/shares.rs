@@ -8,6 +8,7 @@ use api::{Rewind, StreamDeclaration, StreamKind, StreamView, TopicQuery, routes}
 use clap::Subcommand;
 use terminal::{cell, facts, span, table};
 
+use super::Ctl;
 use super::arguments::Noun;
 use super::columns::Column;
 use super::dead_letters::{self, DeadLettersCommand};
@@ -15,7 +16,6 @@ use super::list::fetch_all;
 use super::search::{self, SearchFlags};
 use super::streams::{self, GroupName, StorageFlags, StreamFlags};
 use super::streams::{rate, storage_facts, timestamp, total, whole_seconds};
-use super::{Ctl, success};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharesCommand {
@@ -194,19 +194,14 @@ pub(super) fn rewind(ctl: &Ctl<'_>, name: &str, flags: &RewindFlags) -> anyhow::
         // A node of 0.7.0 refuses the field. Without it, it would skip messages unasked.
         skip_earlier: (flags.to.trim() != "now").then_some(flags.skip_earlier),
     };
-    let reply = ctl.ask_json(routes::rewind_group(&request))?;
-    if ctl.is_json() {
-        return ctl.write_json(&reply.json).map(success);
-    }
-    let rewound = reply.typed()?;
-    let time = timestamp(rewound.to_ms);
-    let skipped = match rewound.skipped {
-        Some(0) => "nothing".to_owned(),
-        Some(count) => format!("a backlog of {count} messages"),
-        None => "any unfinished messages before that time".to_owned(),
-    };
-    ctl.write(&format!(
-        "the group gets the messages from {time} on\nskipped: {skipped}\n"
-    ))
-    .map(success)
+    ctl.show(routes::rewind_group(&request), |rewound| {
+        let time = timestamp(rewound.to_ms);
+        let skipped = match rewound.skipped {
+            Some(0) => "nothing".to_owned(),
+            Some(count) => format!("a backlog of {count} messages"),
+            None => "any unfinished messages before that time".to_owned(),
+        };
+        format!("the group gets the messages from {time} on\nskipped: {skipped}\n")
+    })?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -36,16 +36,13 @@ pub(super) fn run(ctl: &Ctl<'_>, flags: &TraceFlags) -> anyhow::Result<ExitCode>
     };
 
     let mut is_over = false;
-    ctl.follow(routes::trace(&query), |line| {
-        let Some(json) = line.strip_prefix("data: ") else {
-            return Ok(());
-        };
+    ctl.follow(routes::trace(&query), |json| {
         let line: TraceLine = parse(json)?;
         is_over |= line.event == "end";
         if ctl.is_json() {
-            ctl.write(&format!("{json}\n")).map(drop)
+            ctl.write(&format!("{json}\n"))
         } else {
-            ctl.write(&shown(&line)).map(drop)
+            ctl.write(&shown(&line))
         }
     })?;
     if !is_over {
