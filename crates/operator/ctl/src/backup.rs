@@ -59,6 +59,14 @@ pub(crate) struct BackupFlags {
     path: Option<PathBuf>,
 }
 
+/// The source and the destination of one part of a backup.
+pub(super) struct Saver<'a> {
+    pub(super) ctl: &'a Ctl<'a>,
+    pub(super) scope: &'a Scope,
+    pub(super) lines: &'a mut BackupOutput,
+    pub(super) progress: Progress,
+}
+
 /// The result of a restore, or of a part of it.
 pub(super) struct Outcome {
     pub(super) is_complete: bool,
@@ -115,15 +123,13 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
     let mut writer = SectionWriter::start(BackupOutput::open(file.as_deref())?, &head)?;
     let mut parts = Vec::new();
     for section in sections {
-        let progress = Progress::new(flags.progress.progress);
-        parts.extend(write_section(
+        let mut saver = Saver {
             ctl,
-            &status.cluster_id,
-            section,
-            &scope,
-            writer.section(),
-            progress,
-        )?);
+            scope: &scope,
+            lines: writer.section(),
+            progress: Progress::new(flags.progress.progress),
+        };
+        parts.extend(write_section(&mut saver, &status.cluster_id, section)?);
     }
     writer.commit()?;
     let name = file.as_deref().unwrap_or(Path::new("standard output"));
@@ -154,26 +160,19 @@ fn note_backup(ctl: &Ctl<'_>, head: &Value) {
 }
 
 /// Returns descriptions of what it has written.
-fn write_section(
-    ctl: &Ctl<'_>,
-    cluster_id: &str,
-    section: Section,
-    scope: &Scope,
-    lines: &mut BackupOutput<'_>,
-    progress: Progress,
-) -> anyhow::Result<Vec<String>> {
+fn write_section(saver: &mut Saver<'_>, cluster_id: &str, section: Section) -> anyhow::Result<Vec<String>> {
     Ok(match section {
-        Section::Offsets => offsets::write(ctl, lines)?,
-        Section::Timers => vec![timers::write(ctl, scope, lines, progress)?],
-        Section::Rules => vec![access::write_rules(ctl, lines)?],
-        Section::Bans => vec![access::write_list(ctl, List::Bans, scope, lines, progress)?],
-        Section::Users => vec![access::write_list(ctl, List::Users, scope, lines, progress)?],
-        Section::Login => access::write_login(ctl, lines).map(|()| Vec::new())?,
+        Section::Offsets => offsets::write(saver.ctl, saver.lines)?,
+        Section::Timers => vec![timers::write(saver)?],
+        Section::Rules => vec![access::write_rules(saver.ctl, saver.lines)?],
+        Section::Bans => vec![access::write_list(saver, List::Bans)?],
+        Section::Users => vec![access::write_list(saver, List::Users)?],
+        Section::Login => access::write_login(saver.ctl, saver.lines).map(|()| Vec::new())?,
         Section::Retained => {
-            let count = retained::write(ctl, &scope.filters(), lines, progress)?;
-            vec![format!("{count} retained messages")]
+            let filters = saver.scope.filters();
+            vec![format!("{} retained messages", retained::write(saver, &filters)?)]
         }
-        Section::Sessions => sessions::write(ctl, cluster_id, scope, true, lines, progress)?,
+        Section::Sessions => sessions::write(saver, cluster_id, true)?,
     })
 }
 

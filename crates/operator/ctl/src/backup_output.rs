@@ -2,15 +2,15 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Stdout, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use aws_lc_rs::digest;
 use text_file::{NewFileMode, StagedFile};
 
 /// A backup in progress. An earlier file is replaced only by [`commit`](Self::commit).
-pub(super) struct BackupOutput<'a> {
-    destination: Destination<'a>,
+pub(super) struct BackupOutput {
+    destination: Destination,
     written: Checksum,
 }
 
@@ -39,14 +39,14 @@ impl Checksum {
     }
 }
 
-enum Destination<'a> {
+enum Destination {
     Stdout(BufWriter<Stdout>),
-    File(BufWriter<StagedFile>, &'a Path),
+    File(BufWriter<StagedFile>, PathBuf),
 }
 
-impl<'a> BackupOutput<'a> {
+impl BackupOutput {
     /// A new file is readable by its owner only, since it contains payloads or password hashes.
-    pub(super) fn open(file: Option<&'a Path>) -> anyhow::Result<Self> {
+    pub(super) fn open(file: Option<&Path>) -> anyhow::Result<Self> {
         let to = |destination| Self {
             destination,
             written: Checksum::new(),
@@ -62,7 +62,7 @@ impl<'a> BackupOutput<'a> {
                 .with_context(|| writing(path))?;
         }
         let staged = StagedFile::create(path, NewFileMode::Private).with_context(|| writing(path))?;
-        Ok(to(Destination::File(BufWriter::new(staged), path)))
+        Ok(to(Destination::File(BufWriter::new(staged), path.to_owned())))
     }
 
     /// The checksum of all that is written so far.
@@ -90,7 +90,7 @@ impl<'a> BackupOutput<'a> {
                 let staged = output.into_inner().map_err(io::IntoInnerError::into_error);
                 staged
                     .and_then(|file| file.finish("")?.commit())
-                    .with_context(|| writing(path))
+                    .with_context(|| writing(&path))
             }
         }
     }

@@ -10,14 +10,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use terminal::plain;
 
-use super::backup::expiry;
 use super::backup::readers::Places;
 use super::backup::record::LineRecord;
-use super::backup::scope::Scope;
+use super::backup::{Saver, expiry};
 use super::backup_lines::BackupLine;
-use super::backup_output::BackupOutput;
 use super::backup_pace::Pace;
-use super::progress::Progress;
 use super::{Ctl, Refused, parse};
 
 #[derive(Serialize, Deserialize)]
@@ -72,17 +69,15 @@ fn exists(ctl: &Ctl<'_>, name: &str, origin: &str) -> anyhow::Result<bool> {
 
 /// Writes a stream or group with its messages.
 pub(super) fn back_up(
-    ctl: &Ctl<'_>,
-    scope: &Scope,
+    saver: &mut Saver<'_>,
     stream: SavedStream,
-    output: &mut BackupOutput<'_>,
     count: &mut StreamCount,
-    progress: &mut Progress,
 ) -> anyhow::Result<()> {
+    let (ctl, scope) = (saver.ctl, saver.scope);
     let name = stream.name.clone();
     let origin = stream.origin.clone();
     let mut next = Some(String::new());
-    output.write_line(&json!(StreamLine::Stream(stream)))?;
+    saver.lines.write_line(&json!(StreamLine::Stream(stream)))?;
     count.streams += 1;
     while let Some(after) = next {
         let query = StreamMessagesQuery {
@@ -105,10 +100,10 @@ pub(super) fn back_up(
         for message in part.items.into_iter().filter(|message| scope.has(&message.topic)) {
             let mut line = json!(StreamLine::StreamMessage(message));
             expiry::add_date(&mut line["stream_message"]);
-            output.write_line(&line)?;
+            saver.lines.write_line(&line)?;
             count.messages += 1;
         }
-        progress.update(|| format!("writing {}", count.summary()));
+        saver.progress.update(|| format!("writing {}", count.summary()));
         next = part.next;
     }
     Ok(())

@@ -19,7 +19,7 @@ use super::arguments::{ClientFlags, Noun, SessionsCommand};
 use super::backup::record::LineRecord;
 use super::backup::restore::RestoreFlags;
 use super::backup::scope::Scope;
-use super::backup::{self, Part, expiry};
+use super::backup::{self, Part, Saver, expiry};
 use super::backup_lines::BackupLines;
 use super::backup_output::BackupOutput;
 use super::backup_payloads::{Earlier, Written};
@@ -48,14 +48,14 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
         }
         SessionsCommand::Backup { progress, file } => {
             let mut lines = BackupOutput::open(file.as_deref())?;
-            let written = write(
+            let cluster_id = ctl.ask(routes::cluster())?.cluster_id;
+            let mut saver = Saver {
                 ctl,
-                &ctl.ask(routes::cluster())?.cluster_id,
-                &Scope::Cluster,
-                false,
-                &mut lines,
-                Progress::new(progress.progress),
-            )?;
+                scope: &Scope::Cluster,
+                lines: &mut lines,
+                progress: Progress::new(progress.progress),
+            };
+            let written = write(&mut saver, &cluster_id, false)?;
             lines.commit()?;
             written.iter().for_each(|part| eprintln!("{part} written"));
             Ok(ExitCode::SUCCESS)
@@ -120,27 +120,21 @@ fn end_of(sessions: &Count, streams: &StreamCount) -> Value {
 
 /// Writes a backup of sessions, streams and groups. Returns descriptions of its parts.
 pub(super) fn write(
-    ctl: &Ctl<'_>,
+    saver: &mut Saver<'_>,
     cluster_id: &str,
-    scope: &Scope,
     with_wills: bool,
-    lines: &mut BackupOutput<'_>,
-    mut progress: Progress,
 ) -> anyhow::Result<Vec<String>> {
-    let mut definitions = backup_streams::definitions(ctl)?;
-    definitions.retain(|stream| scope.has_stream(stream));
-    lines.write_line(&json!({ "flotilla_sessions": head_for(cluster_id, VERSION) }))?;
-    let query = SavedSessionsQuery {
-        after: String::new(),
-        with_wills,
-        with_offsets: true,
-    };
+    let mut definitions = backup_streams::definitions(saver.ctl)?;
+    definitions.retain(|stream| saver.scope.has_stream(stream));
+    saver
+        .lines
+        .write_line(&json!({ "flotilla_sessions": head_for(cluster_id, VERSION) }))?;
     let (declared, undeclared): (Vec<_>, Vec<_>) = definitions.into_iter().partition(|one| one.is_declared);
     let mut streams = StreamCount::default();
     for stream in declared {
-        backup_streams::back_up(ctl, scope, stream, lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(saver, stream, &mut streams)?;
     }
-    let (count, groups) = write_sessions(ctl, scope, query, lines, &mut progress)?;
+    let (count, groups) = write_sessions(saver, with_wills)?;
     for group in undeclared {
         // It stays for some seconds after its last member, and could not be restored.
         if !groups.contains(&group.name) {
@@ -150,10 +144,12 @@ pub(super) fn write(
             );
             continue;
         }
-        backup_streams::back_up(ctl, scope, group, lines, &mut streams, &mut progress)?;
+        backup_streams::back_up(saver, group, &mut streams)?;
     }
-    lines.write_line(&json!({ "end": end_of(&count, &streams) }))?;
-    progress.finish(|| format!("writing {}", count.summary()));
+    saver
+        .lines
+        .write_line(&json!({ "end": end_of(&count, &streams) }))?;
+    saver.progress.finish(|| format!("writing {}", count.summary()));
     let mut parts = vec![format!(
         "{} sessions with {} messages",
         count.sessions, count.messages
@@ -167,7 +163,7 @@ pub(super) fn write_imported(
     source: &str,
     streams: &[Value],
     sessions: impl Iterator<Item = SessionLine>,
-    lines: &mut BackupOutput<'_>,
+    lines: &mut BackupOutput,
 ) -> anyhow::Result<()> {
     lines.write_line(&json!({ "flotilla_sessions": head_for(source, VERSION) }))?;
     let mut stream_count = StreamCount::default();
@@ -201,23 +197,22 @@ pub(super) fn head_for(cluster_id: &str, version: u64) -> Value {
 }
 
 /// Also returns the names of the sessions' shared subscriptions.
-fn write_sessions(
-    ctl: &Ctl<'_>,
-    scope: &Scope,
-    mut query: SavedSessionsQuery,
-    lines: &mut BackupOutput<'_>,
-    progress: &mut Progress,
-) -> anyhow::Result<(Count, BTreeSet<String>)> {
+fn write_sessions(saver: &mut Saver<'_>, with_wills: bool) -> anyhow::Result<(Count, BTreeSet<String>)> {
+    let mut query = SavedSessionsQuery {
+        after: String::new(),
+        with_wills,
+        with_offsets: true,
+    };
     let mut count = Count::default();
     let mut groups = BTreeSet::new();
     let mut written = Written::default();
     // The messages of a session follow it.
     let mut has_session = false;
     loop {
-        let part = ctl.ask_json(routes::save_sessions(&query))?.json;
+        let part = saver.ctl.ask_json(routes::save_sessions(&query))?.json;
         for line in items(&part) {
             if let Some(session) = line.get("session") {
-                has_session = scope.has_session(session);
+                has_session = saver.scope.has_session(session);
                 let subscriptions = session["subscriptions"].as_array().into_iter().flatten();
                 let filters = subscriptions.filter_map(|one| one["filter"].as_str());
                 groups.extend(
@@ -227,7 +222,7 @@ fn write_sessions(
                 );
             }
             let message = line.get("message");
-            if !has_session || message.is_some_and(|message| !scope.has_field(&message["topic"])) {
+            if !has_session || message.is_some_and(|message| !saver.scope.has_field(&message["topic"])) {
                 continue;
             }
             let mut line = line.clone();
@@ -235,10 +230,10 @@ fn write_sessions(
                 expiry::add_date(message);
             }
             written.shorten(&mut line);
-            lines.write_line(&line)?;
+            saver.lines.write_line(&line)?;
             count.add(line["session"].is_object());
         }
-        progress.update(|| format!("writing {}", count.summary()));
+        saver.progress.update(|| format!("writing {}", count.summary()));
         match part["next"].as_str() {
             Some(next) => next.clone_into(&mut query.after),
             None => return Ok((count, groups)),

@@ -9,10 +9,9 @@ use api::{Format, ImportQuery, List, ListQuery, NewRules, RemovalQuery, UserRequ
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Outcome;
 use super::exact::{Removals, guards_tenant};
 use super::record::LineRecord;
-use super::scope::Scope;
+use super::{Outcome, Saver};
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::progress::Progress;
@@ -54,36 +53,32 @@ fn describe(rules: Option<&Vec<String>>) -> String {
 }
 
 /// Returns a description of what it has written.
-pub(super) fn write_rules(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<String> {
+pub(super) fn write_rules(ctl: &Ctl<'_>, lines: &mut BackupOutput) -> anyhow::Result<String> {
     let saved = SavedRules { rules: rules(ctl)? };
     lines.write_line(&json!(saved))?;
     Ok(describe(saved.rules.as_ref()))
 }
 
-pub(super) fn write_login(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<()> {
+pub(super) fn write_login(ctl: &Ctl<'_>, lines: &mut BackupOutput) -> anyhow::Result<()> {
     lines.write_line(&json!(SavedLogin {
         login_required: is_login_required(ctl)?
     }))
 }
 
 /// Writes users or bans. Returns a description of them.
-pub(super) fn write_list(
-    ctl: &Ctl<'_>,
-    list: List,
-    scope: &Scope,
-    lines: &mut BackupOutput<'_>,
-    mut progress: Progress,
-) -> anyhow::Result<String> {
+pub(super) fn write_list(saver: &mut Saver<'_>, list: List) -> anyhow::Result<String> {
     let name = list.as_str();
     let mut export = Export::new(list, Format::Json);
     export.is_json_lines = true;
     while let Some(after) = export.wanted() {
-        let mut page = transfer::fetch_page(ctl, list, after)?;
+        let mut page = transfer::fetch_page(saver.ctl, list, after)?;
         if let Some(entries) = page["items"].as_array_mut() {
-            entries.retain(|entry| scope.has_entry(entry));
+            entries.retain(|entry| saver.scope.has_entry(entry));
         }
-        lines.write(&export.piece(&page)?)?;
-        progress.update(|| format!("writing {name}: {}", export.count));
+        saver.lines.write(&export.piece(&page)?)?;
+        saver
+            .progress
+            .update(|| format!("writing {name}: {}", export.count));
     }
     Ok(format!("{} {name}", export.count))
 }

@@ -167,14 +167,14 @@ fn seal(mut earlier: Checksum, lines: &[u64]) -> String {
 }
 
 /// Writes the sections in the order of the header.
-pub(super) struct SectionWriter<'a> {
-    output: BackupOutput<'a>,
+pub(super) struct SectionWriter {
+    output: BackupOutput,
     /// Number of lines before each section so far.
     starts: Vec<u64>,
 }
 
-impl<'a> SectionWriter<'a> {
-    pub(super) fn start(mut output: BackupOutput<'a>, head: &Value) -> anyhow::Result<Self> {
+impl SectionWriter {
+    pub(super) fn start(mut output: BackupOutput, head: &Value) -> anyhow::Result<Self> {
         output.write_line(&json!({HEAD_KEY: head}))?;
         Ok(Self {
             output,
@@ -183,7 +183,7 @@ impl<'a> SectionWriter<'a> {
     }
 
     /// Begins the next section.
-    pub(super) fn section(&mut self) -> &mut BackupOutput<'a> {
+    pub(super) fn section(&mut self) -> &mut BackupOutput {
         self.starts.push(self.output.written().lines);
         &mut self.output
     }

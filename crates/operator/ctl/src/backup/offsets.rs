@@ -12,7 +12,7 @@ use crate::backup_output::BackupOutput;
 use crate::backup_streams::status_of;
 
 /// Returns a description of them, if there are any.
-pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput<'_>) -> anyhow::Result<Vec<String>> {
+pub(super) fn write(ctl: &Ctl<'_>, lines: &mut BackupOutput) -> anyhow::Result<Vec<String>> {
     let saved = ctl.ask(routes::save_offsets())?;
     for note in &saved.notes {
         eprintln!("flotilla: {}", plain(note));

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::record::LineRecord;
 use super::restore::{self, RestoreFlags};
-use super::{Outcome, Part, expiry, is_archive};
+use super::scope::Scope;
+use super::{Outcome, Part, Saver, expiry, is_archive};
 use crate::Ctl;
 use crate::arguments::ProgressFlag;
 use crate::backup_lines::{BackupLine, BackupLines};
@@ -66,34 +67,39 @@ pub(crate) fn back_up(
     progress: Progress,
 ) -> anyhow::Result<ExitCode> {
     let mut lines = BackupOutput::open(file)?;
-    let count = write(ctl, &[filter.to_owned()], &mut lines, progress)?;
+    let mut saver = Saver {
+        ctl,
+        scope: &Scope::Cluster,
+        lines: &mut lines,
+        progress,
+    };
+    let count = write(&mut saver, &[filter.to_owned()])?;
     lines.commit()?;
     eprintln!("{count} retained messages written");
     Ok(ExitCode::SUCCESS)
 }
 
 /// Writes the messages that match the filters. An empty one matches all. Returns their number.
-pub(super) fn write(
-    ctl: &Ctl<'_>,
-    filters: &[String],
-    lines: &mut BackupOutput<'_>,
-    mut progress: Progress,
-) -> anyhow::Result<u64> {
+pub(super) fn write(saver: &mut Saver<'_>, filters: &[String]) -> anyhow::Result<u64> {
     let mut count = 0;
     for filter in filters {
         let mut next = Some(String::new());
         while let Some(after) = next {
-            let page = fetch_page(ctl, filter, after)?;
+            let page = fetch_page(saver.ctl, filter, after)?;
             for mut message in items(&page).iter().cloned() {
                 expiry::add_date(&mut message);
-                lines.write_line(&message)?;
+                saver.lines.write_line(&message)?;
                 count += 1;
             }
-            progress.update(|| format!("writing retained messages: {count}"));
+            saver
+                .progress
+                .update(|| format!("writing retained messages: {count}"));
             next = page["next"].as_str().map(str::to_owned);
         }
     }
-    progress.finish(|| format!("writing retained messages: {count}"));
+    saver
+        .progress
+        .finish(|| format!("writing retained messages: {count}"));
     Ok(count)
 }
 

@@ -5,34 +5,29 @@ use serde_json::{Value, json};
 
 use super::directory::format_time;
 use super::record::LineRecord;
-use super::scope::Scope;
-use super::{Outcome, expiry};
+use super::{Outcome, Saver, expiry};
 use crate::backup_lines::BackupLines;
-use crate::backup_output::BackupOutput;
 use crate::backup_pace::Pace;
 use crate::progress::Progress;
 use crate::publish::send;
 use crate::{Ctl, parse};
 
 /// Writes the timers of a scope, and returns a description of them.
-pub(super) fn write(
-    ctl: &Ctl<'_>,
-    scope: &Scope,
-    lines: &mut BackupOutput<'_>,
-    mut progress: Progress,
-) -> anyhow::Result<String> {
+pub(super) fn write(saver: &mut Saver<'_>) -> anyhow::Result<String> {
     let mut count = 0;
     let mut next = Some(String::new());
     while let Some(after) = next {
-        let body = ctl.send(routes::save_timers(&SessionsQuery { after }))?;
+        let body = saver.ctl.send(routes::save_timers(&SessionsQuery { after }))?;
         let mut page: Page<Value> = parse(&body)?;
-        page.items.retain(|timer| scope.has_field(&timer["topic"]));
-        page.items.iter().try_for_each(|timer| lines.write_line(timer))?;
+        page.items.retain(|timer| saver.scope.has_field(&timer["topic"]));
+        for timer in &page.items {
+            saver.lines.write_line(timer)?;
+        }
         count += page.items.len();
-        progress.update(|| format!("writing timers: {count}"));
+        saver.progress.update(|| format!("writing timers: {count}"));
         next = page.next;
     }
-    progress.finish(|| format!("writing timers: {count}"));
+    saver.progress.finish(|| format!("writing timers: {count}"));
     Ok(format!("{count} timers"))
 }
 
