@@ -45,9 +45,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
 async fn write(context: &Context, plan: &Plan) -> anyhow::Result<Phase> {
     leave_sessions(context, plan).await?;
     let mut fleet = Fleet::new(context, plan, options(context));
-    let written = observe(context, fill(context, plan, &mut fleet, "written")).await;
+    let written = observe(context, fill(&mut fleet, "written")).await;
     // The error of a publisher says more than the missing acknowledgements.
-    let totals = fleet.stop(plan).await?;
+    let totals = fleet.stop().await?;
     ensure!(
         totals.failures.is_empty(),
         "a publisher failed: {}",
@@ -62,8 +62,8 @@ async fn write(context: &Context, plan: &Plan) -> anyhow::Result<Phase> {
 
 async fn read(context: &Context, plan: &Plan) -> anyhow::Result<(Phase, RunTotals)> {
     let mut fleet = Fleet::new(context, plan, options(context));
-    let phase = observe(context, drain(context, plan, &mut fleet, "read")).await?;
-    let totals = fleet.stop(plan).await?;
+    let phase = observe(context, drain(&mut fleet, "read")).await?;
+    let totals = fleet.stop().await?;
     context.forget_sessions('s', plan.subscribers.len()).await;
     Ok((phase, totals))
 }

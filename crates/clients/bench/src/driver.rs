@@ -57,14 +57,16 @@ pub(crate) struct Outcome {
 }
 
 impl Driver {
-    /// Takes over a connection after CONNACK and SUBACK.
-    pub(crate) fn new(
+    /// Takes over a connection after CONNACK and SUBACK, and runs it until `Stage::Stop` or until it
+    /// fails. Its timers belong to the runtime that polls it.
+    pub(crate) async fn drive(
         client: Client,
         stats: Arc<Stats>,
         publisher: Option<Publisher>,
         subscriber: Option<Subscriber>,
-    ) -> Self {
-        Self {
+        stages: watch::Receiver<Stage>,
+    ) -> Outcome {
+        let driver = Self {
             pings: Pings::every(client.accepted.keep_alive / 2),
             has_published: false,
             inbox: Inbox::default(),
@@ -72,11 +74,11 @@ impl Driver {
             stats,
             publisher,
             subscriber,
-        }
+        };
+        driver.run(stages).await
     }
 
-    /// Runs until `Stage::Stop` or until the connection fails.
-    pub(crate) async fn run(mut self, mut stages: watch::Receiver<Stage>) -> Outcome {
+    async fn run(mut self, mut stages: watch::Receiver<Stage>) -> Outcome {
         if let Some(publisher) = &mut self.publisher {
             publisher.window = publisher
                 .window

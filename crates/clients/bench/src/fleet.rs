@@ -17,7 +17,6 @@ use crate::flow::Flow;
 use crate::oracle::{GroupTrackers, Tracker};
 use crate::plan::{Plan, SubscriberPlan};
 use crate::publisher::{PublishSchedule, Publisher, Starvation, Topics};
-use crate::stats::Stats;
 use crate::subscriber::Subscriber;
 
 /// Maximum number of connections opened at the same time.
@@ -26,16 +25,16 @@ pub(crate) const OPENING_MAX: usize = 64;
 const PACED_WINDOW: usize = 1000;
 
 /// The connections of a run, and the channel that controls them.
-pub(crate) struct Fleet {
+pub(crate) struct Fleet<'a> {
+    pub(crate) context: &'a Context,
+    pub(crate) plan: &'a Plan,
+    options: PublishOptions,
     pub(crate) stage: watch::Sender<Stage>,
     subscribers: Vec<JoinHandle<Outcome>>,
     publishers: Vec<JoinHandle<Outcome>>,
     flows: Vec<Arc<Flow>>,
-    receivers: u16,
     /// Set if the subscribers share the messages of a publisher.
     group: Option<GroupTrackers>,
-    /// Messages of each publisher, if limited. Another fleet may have published them.
-    limit: Option<u64>,
 }
 
 /// Totals of all subscribers and publishers.
@@ -58,13 +57,14 @@ pub(crate) struct PublishOptions {
     pub(crate) waits_for_receivers: bool,
     pub(crate) retain: bool,
     pub(crate) numbered_topics: bool,
+    /// Messages of each publisher, if limited. Another fleet may have published them.
     pub(crate) limit: Option<u64>,
 }
 
-impl Fleet {
+impl<'a> Fleet<'a> {
     /// Creates a fleet without connections. Each message of the plan goes to `plan.receivers`
     /// subscribers.
-    pub(crate) fn new(context: &Context, plan: &Plan, options: PublishOptions) -> Self {
+    pub(crate) fn new(context: &'a Context, plan: &'a Plan, options: PublishOptions) -> Self {
         let acknowledgements = u16::from(context.args.qos() != QoS::AtMostOnce);
         let receivers = if options.waits_for_receivers {
             plan.receivers
@@ -79,42 +79,30 @@ impl Fleet {
         let flow = |_| Arc::new(Flow::new(window, receivers + acknowledgements));
         let (stage, _) = watch::channel(Stage::Load);
         Self {
+            context,
+            plan,
+            options,
             stage,
             subscribers: Vec::new(),
             publishers: Vec::new(),
             flows: plan.topics.iter().map(flow).collect(),
-            receivers: plan.receivers,
             group: plan.is_shared.then(|| GroupTrackers::new(plan.topics.len())),
-            limit: options.limit,
         }
     }
 
     /// Connects and subscribes all subscribers before starting any of them.
-    pub(crate) async fn start_subscribers(
-        &mut self,
-        context: &Context,
-        plan: &Plan,
-        options: PublishOptions,
-    ) -> anyhow::Result<()> {
-        let filters = plan
-            .subscribers
-            .iter()
-            .map(|subscriber| subscriber.filters.clone());
-        let clients = connect_all(context, 's', context.args.persistent, filters.collect()).await?;
-        self.drive_subscribers(context, clients, &plan.subscribers, options);
+    pub(crate) async fn start_subscribers(&mut self) -> anyhow::Result<()> {
+        let context = self.context;
+        let clients = connect_all(context, 's', context.args.persistent, self.plan.filters()).await?;
+        self.drive_subscribers(clients);
         Ok(())
     }
 
     /// Starts subscribers that are already connected.
-    pub(crate) fn drive_subscribers(
-        &mut self,
-        context: &Context,
-        clients: Vec<Client>,
-        plans: &[SubscriberPlan],
-        options: PublishOptions,
-    ) {
-        for (number, (client, plan)) in clients.into_iter().zip(plans).enumerate() {
-            let flows = if options.waits_for_receivers {
+    pub(crate) fn drive_subscribers(&mut self, clients: Vec<Client>) {
+        let context = self.context;
+        for (number, (client, plan)) in clients.into_iter().zip(&self.plan.subscribers).enumerate() {
+            let flows = if self.options.waits_for_receivers {
                 self.flows[plan.sources.clone()].to_vec()
             } else {
                 Vec::new()
@@ -123,43 +111,68 @@ impl Fleet {
                 Some(group) => Subscriber::member(group.clone(), flows),
                 None => Subscriber::new(plan.sources.start as u32, plan.sources.len(), flows),
             };
-            let handle = context.workers.handle(number);
             let (stats, stage) = (context.stats.clone(), self.stage.subscribe());
-            // Create the driver on the worker, because its timers belong to the worker's runtime.
-            self.subscribers.push(handle.spawn(async move {
-                Driver::new(client, stats, None, Some(subscriber))
-                    .run(stage)
-                    .await
-            }));
+            let driver = Driver::drive(client, stats, None, Some(subscriber), stage);
+            self.subscribers
+                .push(context.workers.handle(number).spawn(driver));
         }
     }
 
     /// Connects all publishers, and then starts them together.
-    pub(crate) async fn start_publishers(
-        &mut self,
-        context: &Context,
-        plan: &Plan,
-        options: PublishOptions,
-    ) -> anyhow::Result<()> {
-        let clients = connect_all(context, 'p', false, vec![Vec::new(); plan.topics.len()]).await?;
+    pub(crate) async fn start_publishers(&mut self) -> anyhow::Result<()> {
+        let context = self.context;
+        let clients = connect_all(context, 'p', false, vec![Vec::new(); self.plan.topics.len()]).await?;
         let start_ns = context.stats.now_ns();
         for (number, client) in clients.into_iter().enumerate() {
-            let template =
-                PublisherTemplate::new(context, plan, number, options, self.flows[number].clone())?;
             let (stats, stage) = (context.stats.clone(), self.stage.subscribe());
-            let driver = async move {
-                Driver::new(client, stats, Some(template.publisher(start_ns)), None)
-                    .run(stage)
-                    .await
-            };
+            let publisher = self.publisher(number, start_ns)?;
+            let driver = Driver::drive(client, stats, Some(publisher), None, stage);
             self.publishers.push(context.workers.handle(number).spawn(driver));
         }
         Ok(())
     }
 
+    fn publisher(&self, number: usize, start_ns: u64) -> anyhow::Result<Publisher> {
+        let args = &self.context.args;
+        let topic = &self.plan.topics[number];
+        let parse = |topic: String| {
+            let parsed = TopicName::parse(ByteString::from(topic.as_str()));
+            parsed.map_err(|error| anyhow::anyhow!("invalid topic {topic}, check --prefix: {error}"))
+        };
+        let topics = match self.plan.turns {
+            _ if self.options.numbered_topics => Topics::Numbered(format!("{topic}/")),
+            1 => Topics::Fixed(vec![parse(topic.clone())?]),
+            turns => {
+                let topics = (0..turns).map(|turn| parse(format!("{topic}/{turn}")));
+                Topics::Fixed(topics.collect::<Result<_, _>>()?)
+            }
+        };
+        // Stagger the publishers, so that the messages of all together are evenly spaced.
+        let pace = args.rate.map(|rate| {
+            let offset = Duration::from_secs_f64(number as f64 / rate);
+            let interval = Duration::from_secs_f64(self.plan.topics.len() as f64 / rate);
+            PublishSchedule::new(start_ns + offset.as_nanos() as u64, interval)
+        });
+        Ok(Publisher {
+            source: u32::try_from(number)?,
+            window: self.flows[number].window(),
+            flow: self.flows[number].clone(),
+            topics,
+            qos: args.qos(),
+            retain: self.options.retain,
+            payload_length: args.payload,
+            limit: self.options.limit,
+            pace,
+            loss_timeout: args.loss_timeout(),
+            starvation: Starvation::default(),
+            given_up: 0,
+            arena: BytesMut::new(),
+        })
+    }
+
     /// Whether all published messages have been acknowledged and received.
-    pub(crate) fn has_all(&self, stats: &Stats) -> bool {
-        stats.delivered() >= self.expected() && self.flows.iter().all(|flow| flow.is_idle())
+    pub(crate) fn has_all(&self) -> bool {
+        self.context.stats.delivered() >= self.expected() && self.flows.iter().all(|flow| flow.is_idle())
     }
 
     /// Whether every publisher has published `count` messages and the broker has acknowledged them.
@@ -171,7 +184,7 @@ impl Fleet {
 
     /// Number of deliveries expected for the messages published so far.
     pub(crate) fn expected(&self) -> u64 {
-        self.published() * u64::from(self.receivers)
+        self.published() * u64::from(self.plan.receivers)
     }
 
     /// Number of messages published so far.
@@ -188,16 +201,16 @@ impl Fleet {
     }
 
     /// Disconnects all clients and returns the totals.
-    pub(crate) async fn stop(self, plan: &Plan) -> anyhow::Result<RunTotals> {
+    pub(crate) async fn stop(self) -> anyhow::Result<RunTotals> {
         // Sending fails only if all connections have ended; their outcomes contain the reasons.
         let _ = self.stage.send(Stage::Stop);
         let mut totals = RunTotals::default();
         for publisher in self.publishers {
             totals.add_outcome(publisher.await?);
         }
-        let count = |flow: &Arc<Flow>| self.limit.unwrap_or_else(|| flow.published());
+        let count = |flow: &Arc<Flow>| self.options.limit.unwrap_or_else(|| flow.published());
         let published: Vec<u64> = self.flows.iter().map(count).collect();
-        for (subscriber, plan) in self.subscribers.into_iter().zip(&plan.subscribers) {
+        for (subscriber, plan) in self.subscribers.into_iter().zip(&self.plan.subscribers) {
             let trackers = totals.add_outcome(subscriber.await?);
             totals.add_trackers(&trackers, &published[plan.sources.clone()]);
         }
@@ -224,81 +237,6 @@ impl RunTotals {
         self.failures
             .extend(outcome.error.map(|error| format!("{error:#}")));
         outcome.trackers
-    }
-}
-
-/// Settings of a publisher. Unlike the publisher itself, they can be sent to its worker.
-struct PublisherTemplate {
-    source: u32,
-    flow: Arc<Flow>,
-    topics: Topics,
-    qos: QoS,
-    payload_length: usize,
-    pace: Option<(Duration, Duration)>,
-    loss_timeout: Duration,
-    options: PublishOptions,
-}
-
-impl PublisherTemplate {
-    fn new(
-        context: &Context,
-        plan: &Plan,
-        number: usize,
-        options: PublishOptions,
-        flow: Arc<Flow>,
-    ) -> anyhow::Result<Self> {
-        let topic = &plan.topics[number];
-        let parse = |topic: String| {
-            let parsed = TopicName::parse(ByteString::from(topic.as_str()));
-            parsed.map_err(|error| anyhow::anyhow!("invalid topic {topic}, check --prefix: {error}"))
-        };
-        let topics = match plan.turns {
-            _ if options.numbered_topics => Topics::Numbered(format!("{topic}/")),
-            1 => Topics::Fixed(vec![parse(topic.clone())?]),
-            turns => {
-                let topics = (0..turns).map(|turn| parse(format!("{topic}/{turn}")));
-                Topics::Fixed(topics.collect::<Result<_, _>>()?)
-            }
-        };
-        let publishers = plan.topics.len() as f64;
-        // Stagger the publishers, so that the messages of all together are evenly spaced.
-        let pace = context.args.rate.map(|rate| {
-            (
-                Duration::from_secs_f64(number as f64 / rate),
-                Duration::from_secs_f64(publishers / rate),
-            )
-        });
-        Ok(Self {
-            source: u32::try_from(number)?,
-            flow,
-            topics,
-            qos: context.args.qos(),
-            payload_length: context.args.payload,
-            pace,
-            loss_timeout: context.args.loss_timeout(),
-            options,
-        })
-    }
-
-    fn publisher(self, start_ns: u64) -> Publisher {
-        let pace = self
-            .pace
-            .map(|(offset, interval)| PublishSchedule::new(start_ns + offset.as_nanos() as u64, interval));
-        Publisher {
-            source: self.source,
-            window: self.flow.window(),
-            flow: self.flow,
-            topics: self.topics,
-            qos: self.qos,
-            retain: self.options.retain,
-            payload_length: self.payload_length,
-            limit: self.options.limit,
-            pace,
-            loss_timeout: self.loss_timeout,
-            starvation: Starvation::default(),
-            given_up: 0,
-            arena: BytesMut::new(),
-        }
     }
 }
 

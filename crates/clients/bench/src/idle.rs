@@ -33,11 +33,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     for (number, client) in clients.into_iter().enumerate() {
         let (stats, stage) = (context.stats.clone(), stage.subscribe());
         // Retained messages of other clients may match an idle filter. They count as unexpected.
-        let driver = async move {
-            Driver::new(client, stats, None, Some(Subscriber::new(0, 0, Vec::new())))
-                .run(stage)
-                .await
-        };
+        let subscriber = Subscriber::new(0, 0, Vec::new());
+        let driver = Driver::drive(client, stats, None, Some(subscriber), stage);
         tasks.push(context.workers.handle(number).spawn(driver));
     }
     tokio::time::sleep(SETTLE).await;

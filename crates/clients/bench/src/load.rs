@@ -21,8 +21,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
         ..PublishOptions::default()
     };
     let mut fleet = Fleet::new(context, &plan, options);
-    fleet.start_subscribers(context, &plan, options).await?;
-    fleet.start_publishers(context, &plan, options).await?;
+    fleet.start_subscribers().await?;
+    fleet.start_publishers().await?;
     let load = async {
         let warm_up = Duration::from_secs_f64(context.args.warm_up);
         watch_load(context, &fleet, warm_up, "warm-up").await?;
@@ -34,9 +34,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     };
     // Sending fails only if all connections have ended; their outcomes contain the reasons.
     let _ = fleet.stage.send(Stage::Drain);
-    wait_until(context, || fleet.has_all(&context.stats)).await;
+    wait_until(context, || fleet.has_all()).await;
     let connections = plan.topics.len() + plan.subscribers.len();
-    let totals = fleet.stop(&plan).await?;
+    let totals = fleet.stop().await?;
     if context.args.persistent {
         context.forget_sessions('s', plan.subscribers.len()).await;
     }
@@ -50,7 +50,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     Ok(report.with_totals(totals))
 }
 
-async fn measure(context: &Context, fleet: &Fleet) -> anyhow::Result<Report> {
+async fn measure(context: &Context, fleet: &Fleet<'_>) -> anyhow::Result<Report> {
     let stats = &context.stats;
     let before = context.sample()?;
     let published = stats.published();
@@ -76,7 +76,7 @@ async fn measure(context: &Context, fleet: &Fleet) -> anyhow::Result<Report> {
 /// the latencies of that time.
 async fn watch_load(
     context: &Context,
-    fleet: &Fleet,
+    fleet: &Fleet<'_>,
     length: Duration,
     name: &str,
 ) -> anyhow::Result<hdrhistogram::Histogram<u64>> {

@@ -20,9 +20,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let mut fleet = Fleet::new(context, &plan, options(context));
     let queueing = Instant::now();
     let before_queueing = context.sample_broker()?;
-    let mut queued = fill(context, &plan, &mut fleet, "queued").await?;
+    let mut queued = fill(&mut fleet, "queued").await?;
     queued.broker = context.broker_use(before_queueing, queued.count)?;
-    let drained = drain(context, &plan, &mut fleet, "drained").await?;
+    let drained = drain(&mut fleet, "drained").await?;
     let delivered = drained.count;
     let after = context.sample()?;
 
@@ -32,7 +32,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.set_throughput(queueing.elapsed(), fleet.published(), delivered);
     report.phases = vec![queued, drained];
     report.set_resource_use(before, after, delivered);
-    let totals = fleet.stop(&plan).await?;
+    let totals = fleet.stop().await?;
     context.forget_sessions('s', plan.subscribers.len()).await;
     Ok(report.with_totals(totals))
 }
@@ -46,19 +46,15 @@ pub(crate) fn options(context: &Context) -> PublishOptions {
 }
 
 /// Publishes until the broker has acknowledged all messages.
-pub(crate) async fn fill(
-    context: &Context,
-    plan: &Plan,
-    fleet: &mut Fleet,
-    name: &str,
-) -> anyhow::Result<Phase> {
+pub(crate) async fn fill(fleet: &mut Fleet<'_>, name: &str) -> anyhow::Result<Phase> {
+    let context = fleet.context;
     let began = Instant::now();
-    fleet.start_publishers(context, plan, options(context)).await?;
+    fleet.start_publishers().await?;
     let is_queued = wait_until(context, || fleet.has_published(context.args.messages)).await;
     let phase = Phase::new(name, fleet.published(), began.elapsed());
     ensure!(
         is_queued,
-        "the broker stopped acknowledging after {} messages",
+        "the broker stopped accepting messages after {}",
         phase.count
     );
     context.progress(|| format!("{name} {} messages, {:.0}/s", phase.count, phase.per_second));
@@ -67,19 +63,15 @@ pub(crate) async fn fill(
 
 /// Resumes the sessions, and receives until all messages have arrived or no more come. The phase
 /// ends with the last arrival.
-pub(crate) async fn drain(
-    context: &Context,
-    plan: &Plan,
-    fleet: &mut Fleet,
-    name: &str,
-) -> anyhow::Result<Phase> {
+pub(crate) async fn drain(fleet: &mut Fleet<'_>, name: &str) -> anyhow::Result<Phase> {
+    let (context, plan) = (fleet.context, fleet.plan);
     let began = Instant::now();
     let clients = connect_all(context, 's', true, vec![Vec::new(); plan.subscribers.len()]).await?;
     ensure!(
         clients.iter().all(|client| client.accepted.session_present),
         "the broker did not resume a session"
     );
-    fleet.drive_subscribers(context, clients, &plan.subscribers, options(context));
+    fleet.drive_subscribers(clients);
     let expected = context.args.messages * plan.topics.len() as u64;
     let (mut count, mut length) = (0, began.elapsed());
     wait_until(context, || {
@@ -95,12 +87,7 @@ pub(crate) async fn drain(
 
 /// Subscribes with persistent sessions, and disconnects.
 pub(crate) async fn leave_sessions(context: &Context, plan: &Plan) -> anyhow::Result<()> {
-    let filters = plan
-        .subscribers
-        .iter()
-        .map(|subscriber| subscriber.filters.clone())
-        .collect();
-    for client in connect_all(context, 's', true, filters).await? {
+    for client in connect_all(context, 's', true, plan.filters()).await? {
         client
             .disconnect()
             .await

@@ -40,6 +40,11 @@ impl Plan {
         }
     }
 
+    /// The filters of each subscriber.
+    pub(crate) fn filters(&self) -> Vec<Vec<String>> {
+        self.subscribers.iter().map(|one| one.filters.clone()).collect()
+    }
+
     /// A plan in which each message has one receiver.
     fn one_to_one(topics: Vec<String>, subscribers: Vec<SubscriberPlan>) -> Self {
         Self {

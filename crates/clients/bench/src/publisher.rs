@@ -11,7 +11,7 @@ use bytes::{BufMut, BytesMut};
 use bytestring::ByteString;
 use mqtt_codec::{PacketId, Publication, QoS};
 use mqtt_topic::TopicName;
-use tokio::time::Sleep;
+use tokio::time::{Sleep, sleep_until};
 
 use crate::client::Client;
 use crate::flow::Flow;
@@ -152,7 +152,8 @@ pub(crate) fn packet_id(sequence: u64) -> PacketId {
 pub(crate) struct PublishSchedule {
     start_ns: u64,
     interval_ns: f64,
-    sleep: Pin<Box<Sleep>>,
+    /// Created at the first wait, since a timer belongs to the runtime that creates it.
+    sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl PublishSchedule {
@@ -162,7 +163,7 @@ impl PublishSchedule {
         Self {
             start_ns,
             interval_ns: interval.as_nanos() as f64,
-            sleep: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            sleep: None,
         }
     }
 
@@ -172,12 +173,12 @@ impl PublishSchedule {
             stats.note_behind_schedule(now_ns - due_ns);
             return true;
         }
-        self.sleep
-            .as_mut()
-            .reset((Instant::now() + Duration::from_nanos(due_ns - now_ns)).into());
+        let due = tokio::time::Instant::now() + Duration::from_nanos(due_ns - now_ns);
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(sleep_until(due)));
+        sleep.as_mut().reset(due);
         // If the timer is ready at once, the message became due between the two readings of the
         // clock.
-        self.sleep.as_mut().poll(context).is_ready()
+        sleep.as_mut().poll(context).is_ready()
     }
 }
 
@@ -204,7 +205,7 @@ impl Starvation {
         // again.
         let alarm = self
             .alarm
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline.into())));
+            .get_or_insert_with(|| Box::pin(sleep_until(deadline.into())));
         while alarm.as_mut().poll(context).is_ready() {
             alarm
                 .as_mut()

@@ -12,6 +12,7 @@ use crate::client::first_packet_id;
 use crate::context::Context;
 use crate::fleet::{Fleet, PublishOptions, connect_all};
 use crate::load::wait_until;
+use crate::offline::fill;
 use crate::plan::{Plan, SubscriberPlan};
 use crate::report::{Phase, Report};
 
@@ -28,15 +29,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
 
     let mut fleet = Fleet::new(context, &plan, options);
     let storing = Instant::now();
-    fleet.start_publishers(context, &plan, options).await?;
-    let is_stored = wait_until(context, || fleet.has_published(context.args.messages)).await;
-    let mut stored = Phase::new("stored", fleet.published(), storing.elapsed());
-    ensure!(
-        is_stored,
-        "the broker stopped accepting messages after {}",
-        fleet.published()
-    );
-    context.progress(|| format!("stored {} messages, {:.0}/s", stored.count, stored.per_second));
+    let mut stored = fill(&mut fleet, "stored").await?;
     if context.args.qos() == QoS::AtMostOnce {
         await_last_stored(context, &plan).await?;
     }
@@ -47,8 +40,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     for (client, subscriber) in clients.iter_mut().zip(&plan.subscribers) {
         client.queue_subscribe(&subscriber.filters, context.args.qos(), first_packet_id())?;
     }
-    fleet.drive_subscribers(context, clients, &plan.subscribers, options);
-    wait_until(context, || fleet.has_all(&context.stats)).await;
+    fleet.drive_subscribers(clients);
+    wait_until(context, || fleet.has_all()).await;
     let read = Phase::new("read", context.stats.delivered(), reading.elapsed());
     let after = context.sample()?;
 
@@ -57,7 +50,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.set_throughput(storing.elapsed(), fleet.published(), context.stats.delivered());
     report.set_resource_use(before, after, read.count);
     report.phases = vec![stored, read];
-    let mut report = report.with_totals(fleet.stop(&plan).await?);
+    let mut report = report.with_totals(fleet.stop().await?);
     // There is no defined order among retained messages of different topics.
     report.out_of_order = None;
     remove_all(context, &plan).await?;
