@@ -8,7 +8,7 @@ use anyhow::ensure;
 use crate::args::BacklogPhase;
 use crate::bystanders::Bystanders;
 use crate::context::Context;
-use crate::fleet::{Fleet, RunTotals};
+use crate::fleet::Fleet;
 use crate::offline::{drain, fill, leave_sessions, options};
 use crate::plan::Plan;
 use crate::process;
@@ -23,9 +23,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
         report.phases.push(write(context, &plan).await?);
     }
     if context.args.phase != Some(BacklogPhase::Write) {
-        let (phase, totals) = read(context, &plan).await?;
-        report.phases.push(phase);
-        report = report.with_totals(totals);
+        read(context, &plan, &mut report).await?;
     }
     let (published, delivered) = (context.stats.published(), context.stats.delivered());
     let length = Duration::from_secs_f64(report.phases.iter().map(|phase| phase.seconds).sum());
@@ -47,7 +45,8 @@ async fn write(context: &Context, plan: &Plan) -> anyhow::Result<Phase> {
     let mut fleet = Fleet::new(context, plan, options(context));
     let written = observe(context, fill(&mut fleet, "written")).await;
     // The error of a publisher says more than the missing acknowledgements.
-    let totals = fleet.stop().await?;
+    let mut totals = Report::default();
+    fleet.stop(&mut totals).await?;
     ensure!(
         totals.failures.is_empty(),
         "a publisher failed: {}",
@@ -60,12 +59,13 @@ async fn write(context: &Context, plan: &Plan) -> anyhow::Result<Phase> {
     written
 }
 
-async fn read(context: &Context, plan: &Plan) -> anyhow::Result<(Phase, RunTotals)> {
+async fn read(context: &Context, plan: &Plan, report: &mut Report) -> anyhow::Result<()> {
     let mut fleet = Fleet::new(context, plan, options(context));
     let phase = observe(context, drain(&mut fleet, "read")).await?;
-    let totals = fleet.stop().await?;
+    report.phases.push(phase);
+    fleet.stop(report).await?;
     context.forget_sessions('s', plan.subscribers.len()).await;
-    Ok((phase, totals))
+    Ok(())
 }
 
 /// Runs a phase, and adds the bystanders' pause and the broker's resource use to it.

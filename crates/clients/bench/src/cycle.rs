@@ -44,11 +44,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.latency_us = Some(Latency::from_histogram(&latencies));
     report.set_resource_use(before, after, cycles);
     for task in tasks {
-        report
-            .failures
-            .extend(task.await?.err().map(|error| format!("{error:#}")));
+        report.add_failures(task.await?.err());
     }
-    report.failures.truncate(10);
     if rounds::are_persistent(&context.args) {
         context.forget_sessions(rounds::ROLE, count).await;
     }

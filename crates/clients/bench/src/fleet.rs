@@ -14,9 +14,10 @@ use crate::client::Client;
 use crate::context::Context;
 use crate::driver::{Driver, Outcome, Stage};
 use crate::flow::Flow;
-use crate::oracle::{GroupTrackers, Tracker};
-use crate::plan::{Plan, SubscriberPlan};
+use crate::oracle::GroupTrackers;
+use crate::plan::Plan;
 use crate::publisher::{PublishSchedule, Publisher, Starvation, Topics};
+use crate::report::Report;
 use crate::subscriber::Subscriber;
 
 /// Maximum number of connections opened at the same time.
@@ -35,18 +36,6 @@ pub(crate) struct Fleet<'a> {
     flows: Vec<Arc<Flow>>,
     /// Set if the subscribers share the messages of a publisher.
     group: Option<GroupTrackers>,
-}
-
-/// Totals of all subscribers and publishers.
-#[derive(Debug, Default)]
-pub(crate) struct RunTotals {
-    pub(crate) lost: u64,
-    pub(crate) duplicated: u64,
-    /// `None` for a shared subscription, whose members receive in any order.
-    pub(crate) out_of_order: Option<u64>,
-    pub(crate) unexpected: u64,
-    pub(crate) given_up: u64,
-    pub(crate) failures: Vec<String>,
 }
 
 /// Behaviour of the publishers.
@@ -200,43 +189,25 @@ impl<'a> Fleet<'a> {
             .any(JoinHandle::is_finished)
     }
 
-    /// Disconnects all clients and returns the totals.
-    pub(crate) async fn stop(self) -> anyhow::Result<RunTotals> {
+    /// Disconnects all clients and adds their results to the report.
+    pub(crate) async fn stop(self, report: &mut Report) -> anyhow::Result<()> {
         // Sending fails only if all connections have ended; their outcomes contain the reasons.
         let _ = self.stage.send(Stage::Stop);
-        let mut totals = RunTotals::default();
         for publisher in self.publishers {
-            totals.add_outcome(publisher.await?);
+            report.add_outcome(publisher.await?);
         }
         let count = |flow: &Arc<Flow>| self.options.limit.unwrap_or_else(|| flow.published());
         let published: Vec<u64> = self.flows.iter().map(count).collect();
         for (subscriber, plan) in self.subscribers.into_iter().zip(&self.plan.subscribers) {
-            let trackers = totals.add_outcome(subscriber.await?);
-            totals.add_trackers(&trackers, &published[plan.sources.clone()]);
+            let trackers = report.add_outcome(subscriber.await?);
+            report.add_trackers(&trackers, &published[plan.sources.clone()]);
         }
         if let Some(group) = self.group {
-            totals.add_trackers(&group.lock(), &published);
-            totals.out_of_order = None;
+            report.add_trackers(&group.lock(), &published);
+            // The members of a shared subscription receive in any order.
+            report.out_of_order = None;
         }
-        Ok(totals)
-    }
-}
-
-impl RunTotals {
-    fn add_trackers(&mut self, trackers: &[Tracker], published: &[u64]) {
-        for (tracker, published) in trackers.iter().zip(published) {
-            self.lost += tracker.lost(*published);
-            self.duplicated += tracker.duplicates();
-            *self.out_of_order.get_or_insert(0) += tracker.out_of_order();
-        }
-    }
-
-    fn add_outcome(&mut self, outcome: Outcome) -> Vec<Tracker> {
-        self.unexpected += outcome.unexpected;
-        self.given_up += outcome.given_up;
-        self.failures
-            .extend(outcome.error.map(|error| format!("{error:#}")));
-        outcome.trackers
+        Ok(())
     }
 }
 

@@ -47,11 +47,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     // Sending fails only if all connections have ended; their outcomes contain the reasons.
     let _ = stage.send(Stage::Stop);
     for task in tasks {
-        report
-            .failures
-            .extend(task.await?.error.map(|error| format!("{error:#}")));
+        report.add_failures(task.await?.error);
     }
-    report.failures.truncate(10);
     if let (Some(before), Some(settled), Some(after)) = (before.broker, settled, after.broker) {
         let holding = process::ProcessSample {
             resident_bytes: before.resident_bytes,

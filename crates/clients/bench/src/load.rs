@@ -28,26 +28,24 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
         watch_load(context, &fleet, warm_up, "warm-up").await?;
         measure(context, &fleet).await
     };
-    let measured = tokio::select! {
+    let mut report = tokio::select! {
         measured = load => measured?,
         Err(error) = cycle::churn(context) => return Err(error),
     };
     // Sending fails only if all connections have ended; their outcomes contain the reasons.
     let _ = fleet.stage.send(Stage::Drain);
     wait_until(context, || fleet.has_all()).await;
-    let connections = plan.topics.len() + plan.subscribers.len();
-    let totals = fleet.stop().await?;
+    report.connections = plan.topics.len() + plan.subscribers.len();
+    fleet.stop(&mut report).await?;
     if context.args.persistent {
         context.forget_sessions('s', plan.subscribers.len()).await;
     }
-    let mut report = measured;
-    report.connections = connections;
     report.delivered_in_all = context.stats.delivered();
     report.behind_schedule_ms = context
         .args
         .rate
         .map(|_| context.stats.behind_schedule().as_secs_f64() * 1e3);
-    Ok(report.with_totals(totals))
+    Ok(report)
 }
 
 async fn measure(context: &Context, fleet: &Fleet<'_>) -> anyhow::Result<Report> {

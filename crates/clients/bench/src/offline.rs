@@ -32,9 +32,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.set_throughput(queueing.elapsed(), fleet.published(), delivered);
     report.phases = vec![queued, drained];
     report.set_resource_use(before, after, delivered);
-    let totals = fleet.stop().await?;
+    fleet.stop(&mut report).await?;
     context.forget_sessions('s', plan.subscribers.len()).await;
-    Ok(report.with_totals(totals))
+    Ok(report)
 }
 
 /// Each publisher sends `--messages` messages.

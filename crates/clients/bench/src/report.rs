@@ -7,8 +7,12 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use crate::args::Args;
-use crate::fleet::RunTotals;
+use crate::driver::Outcome;
+use crate::oracle::Tracker;
 use crate::process::{ProcessSample, RunSample};
+
+/// The most failures that a report lists.
+const FAILURES_MAX: usize = 10;
 
 /// Settings and results of a run.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -199,15 +203,26 @@ impl Report {
         self.generator = Some(ProcessUse::between(before.generator, after.generator, messages));
     }
 
-    pub(crate) fn with_totals(mut self, totals: RunTotals) -> Self {
-        self.lost = totals.lost;
-        self.duplicated = totals.duplicated;
-        self.out_of_order = totals.out_of_order;
-        self.unexpected = totals.unexpected;
-        self.given_up = totals.given_up;
-        self.failures = totals.failures;
-        self.failures.truncate(10);
-        self
+    pub(crate) fn add_trackers(&mut self, trackers: &[Tracker], published: &[u64]) {
+        for (tracker, published) in trackers.iter().zip(published) {
+            self.lost += tracker.lost(*published);
+            self.duplicated += tracker.duplicates();
+            *self.out_of_order.get_or_insert(0) += tracker.out_of_order();
+        }
+    }
+
+    /// Adds the result of a connection. Returns its trackers.
+    pub(crate) fn add_outcome(&mut self, outcome: Outcome) -> Vec<Tracker> {
+        self.unexpected += outcome.unexpected;
+        self.given_up += outcome.given_up;
+        self.add_failures(outcome.error);
+        outcome.trackers
+    }
+
+    pub(crate) fn add_failures(&mut self, errors: impl IntoIterator<Item = anyhow::Error>) {
+        let texts = errors.into_iter().map(|error| format!("{error:#}"));
+        self.failures.extend(texts);
+        self.failures.truncate(FAILURES_MAX);
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.set_throughput(storing.elapsed(), fleet.published(), context.stats.delivered());
     report.set_resource_use(before, after, read.count);
     report.phases = vec![stored, read];
-    let mut report = report.with_totals(fleet.stop().await?);
+    fleet.stop(&mut report).await?;
     // There is no defined order among retained messages of different topics.
     report.out_of_order = None;
     remove_all(context, &plan).await?;

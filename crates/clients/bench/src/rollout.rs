@@ -43,10 +43,9 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
         let phase = Phase::new(name, (devices - failures.len()) as u64, began.elapsed());
         context.progress(|| format!("{name}: {} devices in {:.1} s", phase.count, phase.seconds));
         report.phases.push(phase);
-        report.failures.extend(failures);
+        report.lost += failures.len() as u64;
+        report.add_failures(failures);
     }
-    report.lost = report.failures.len() as u64;
-    report.failures.truncate(10);
     report.delivered_in_all = 3 * devices as u64 - report.lost;
     report.set_throughput(began.elapsed(), 3, report.delivered_in_all);
     report.persistent = true;
@@ -81,7 +80,7 @@ async fn receive_all(
     connected: Vec<Client>,
     filter: Option<&String>,
     payload: &Bytes,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<Vec<anyhow::Error>> {
     let receiving = Arc::new(Semaphore::new((RECEIVING_BYTES_MAX / payload.len()).max(1)));
     let opening = Arc::new(Semaphore::new(OPENING_MAX));
     let mut connected = connected.into_iter();
@@ -108,7 +107,7 @@ async fn receive_all(
     let tasks: Vec<_> = (0..context.args.subscribers).map(device).collect();
     let mut failures = Vec::new();
     for task in tasks {
-        failures.extend(task.await?.err().map(|error| format!("{error:#}")));
+        failures.extend(task.await?.err());
     }
     Ok(failures)
 }
