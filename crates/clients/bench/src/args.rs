@@ -184,7 +184,7 @@ pub enum BacklogPhase {
 
 impl Scenario {
     /// Whether the same clients publish and receive for the whole run.
-    fn is_steady(self) -> bool {
+    pub(crate) fn is_steady(self) -> bool {
         matches!(
             self,
             Self::Pairs | Self::FanIn | Self::FanOut | Self::Wildcards | Self::Workers

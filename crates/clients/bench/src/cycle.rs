@@ -4,14 +4,15 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context as _;
 
 use crate::context::Context;
-use crate::report::{Latency, Report};
+use crate::load::measure;
+use crate::report::Report;
 use crate::rounds::{self, Rounds};
-use crate::stats::{Stats, new_histogram};
+use crate::stats::Stats;
 
 /// Runs as many concurrent clients as there are connections.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
@@ -27,22 +28,12 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
             .spawn(async move { repeat_cycle(rounds, schedule, &stats, &stopping).await })
     });
     let tasks: Vec<_> = tasks.collect();
-    watch(context, Duration::from_secs_f64(context.args.warm_up), "warm-up").await?;
-
-    let stats = &context.stats;
-    let before = context.sample()?;
-    let cycles = stats.delivered();
-    let began = Instant::now();
-    let latencies = watch(context, Duration::from_secs_f64(context.args.seconds), "measured").await?;
-    let cycles = stats.delivered() - cycles;
-    let after = context.sample()?;
-
+    let mut report = measure(context, || false).await?;
     stopping.store(true, Ordering::Relaxed);
-    let mut report = Report::new(&context.args);
     report.connections = count;
-    report.set_throughput(began.elapsed(), cycles, cycles);
-    report.latency_us = Some(Latency::from_histogram(&latencies));
-    report.set_resource_use(before, after, cycles);
+    // A cycle counts as one message that was published and delivered.
+    report.published = report.delivered;
+    report.published_per_second = report.delivered_per_second;
     for task in tasks {
         report.add_failures(task.await?.err());
     }
@@ -99,34 +90,7 @@ async fn repeat_cycle(
     while !stopping.load(Ordering::Relaxed) {
         schedule.wait().await;
         let took = rounds.next().await?;
-        stats.add_published(1);
         stats.add_delivered(&[took.as_nanos() as u64]);
     }
     rounds.end().await
-}
-
-async fn watch(
-    context: &Context,
-    length: Duration,
-    name: &str,
-) -> anyhow::Result<hdrhistogram::Histogram<u64>> {
-    let mut total = new_histogram();
-    let began = Instant::now();
-    context.stats.take_latencies();
-    while began.elapsed() < length {
-        let cycles = context.stats.delivered();
-        let tick_began = Instant::now();
-        tokio::time::sleep(Duration::from_secs(1).min(length.saturating_sub(began.elapsed()))).await;
-        let latencies = context.stats.take_latencies();
-        total.add(&latencies)?;
-        let per_second = (context.stats.delivered() - cycles) as f64 / tick_began.elapsed().as_secs_f64();
-        context.progress(|| {
-            let p99 = latencies.value_at_quantile(0.99) as f64 / 1e6;
-            format!(
-                "{name} {:5.1} s: {per_second:7.0} cycles/s, p99 {p99:.3} ms",
-                began.elapsed().as_secs_f64()
-            )
-        });
-    }
-    Ok(total)
 }

@@ -23,13 +23,8 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let mut fleet = Fleet::new(context, &plan, options);
     fleet.start_subscribers().await?;
     fleet.start_publishers().await?;
-    let load = async {
-        let warm_up = Duration::from_secs_f64(context.args.warm_up);
-        watch_load(context, &fleet, warm_up, "warm-up").await?;
-        measure(context, &fleet).await
-    };
     let mut report = tokio::select! {
-        measured = load => measured?,
+        measured = measure(context, || fleet.has_failed()) => measured?,
         Err(error) = cycle::churn(context) => return Err(error),
     };
     // Sending fails only if all connections have ended; their outcomes contain the reasons.
@@ -48,19 +43,15 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-async fn measure(context: &Context, fleet: &Fleet<'_>) -> anyhow::Result<Report> {
+/// Waits for the warm-up, and measures the load after it. Ends early if a connection has failed.
+pub(crate) async fn measure(context: &Context, has_failed: impl Fn() -> bool) -> anyhow::Result<Report> {
+    watch_load(context, &has_failed, context.args.warm_up, "warm-up").await?;
     let stats = &context.stats;
     let before = context.sample()?;
     let published = stats.published();
     let delivered = stats.delivered();
     let began = Instant::now();
-    let latencies = watch_load(
-        context,
-        fleet,
-        Duration::from_secs_f64(context.args.seconds),
-        "measured",
-    )
-    .await?;
+    let latencies = watch_load(context, &has_failed, context.args.seconds, "measured").await?;
     let (published, delivered) = (stats.published() - published, stats.delivered() - delivered);
     let after = context.sample()?;
     let mut report = Report::new(&context.args);
@@ -70,14 +61,15 @@ async fn measure(context: &Context, fleet: &Fleet<'_>) -> anyhow::Result<Report>
     Ok(report)
 }
 
-/// Waits for `length` while the load continues, and prints a progress line every second. Returns
+/// Waits for a time while the load continues, and prints a progress line every second. Returns
 /// the latencies of that time.
 async fn watch_load(
     context: &Context,
-    fleet: &Fleet<'_>,
-    length: Duration,
+    has_failed: &impl Fn() -> bool,
+    length_s: f64,
     name: &str,
 ) -> anyhow::Result<hdrhistogram::Histogram<u64>> {
+    let length = Duration::from_secs_f64(length_s);
     let mut total = new_histogram();
     let began = Instant::now();
     context.stats.take_latencies();
@@ -93,23 +85,25 @@ async fn watch_load(
         context.progress(|| {
             let per_second = |count: u64| count as f64 / seconds;
             let millis = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
-            format!(
-                "{name} {:5.1} s: {:9.0} published/s, {:9.0} delivered/s, p50 {:.3} ms, p99 {:.3} ms",
-                began.elapsed().as_secs_f64(),
-                per_second(published_now - published),
-                per_second(delivered_now - delivered),
-                millis(0.5),
-                millis(0.99),
-            )
+            let sent = per_second(published_now - published);
+            let arrived = per_second(delivered_now - delivered);
+            let rates = if context.args.scenario.is_steady() {
+                let p50 = millis(0.5);
+                format!("{sent:9.0} published/s, {arrived:9.0} delivered/s, p50 {p50:.3} ms")
+            } else {
+                format!("{arrived:7.0} cycles/s")
+            };
+            let elapsed_s = began.elapsed().as_secs_f64();
+            format!("{name} {elapsed_s:5.1} s: {rates}, p99 {:.3} ms", millis(0.99))
         });
         (published, delivered) = (published_now, delivered_now);
-        if fleet.has_failed() {
+        if has_failed() {
             // Stop early: the error of the connection is more useful than the rest of the
             // measurement.
             break;
         }
     }
-    if fleet.has_failed() && context.stats.delivered() == 0 {
+    if has_failed() && context.stats.delivered() == 0 {
         bail!("a connection failed before anything was delivered");
     }
     Ok(total)
