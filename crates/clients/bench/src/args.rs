@@ -315,11 +315,7 @@ impl Args {
     }
 
     pub(crate) fn qos(&self) -> QoS {
-        match self.qos {
-            0 => QoS::AtMostOnce,
-            1 => QoS::AtLeastOnce,
-            _ => QoS::ExactlyOnce,
-        }
+        QoS::try_from(self.qos).unwrap_or(QoS::ExactlyOnce)
     }
 
     pub(crate) fn loss_timeout(&self) -> Duration {

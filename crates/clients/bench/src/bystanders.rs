@@ -11,7 +11,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::client::{Client, first_packet_id};
+use crate::client::Client;
 use crate::context::Context;
 
 /// Time between two messages. A pause is measured too short by at most this much.
@@ -83,8 +83,7 @@ async fn pass(
     subscriber: &mut Client,
     publication: &Publication,
 ) -> anyhow::Result<()> {
-    publisher.queue_publish(publication, QoS::AtLeastOnce, false, Some(first_packet_id()));
-    publisher.flush().await?;
+    publisher.publish(publication, false).await?;
     publisher.await_puback().await?;
     loop {
         if let Packet::Publish(publish) = subscriber.receive().await? {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use flotilla_client::net::{Accepted, Connection, HandshakeError, Target, puback};
 use mqtt_codec::{
-    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, QoS, Subscribe,
+    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, Publication, QoS, Subscribe,
     SubscribeFilter, SubscriptionOptions,
 };
 
@@ -113,6 +113,12 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Sends a QoS 1 message, as the only one in flight.
+    pub(crate) async fn publish(&mut self, publication: &Publication, retain: bool) -> anyhow::Result<()> {
+        self.queue_publish(publication, QoS::AtLeastOnce, retain, Some(first_packet_id()));
+        Ok(self.flush().await?)
     }
 
     /// Waits for the PUBACK of the only publish in flight, and checks its reason code.

@@ -12,7 +12,7 @@ use flotilla_client::net::{Target, puback};
 use mqtt_codec::{Packet, Publication, QoS};
 use mqtt_topic::TopicName;
 
-use crate::client::{Client, Identity, first_packet_id};
+use crate::client::{Client, Identity};
 use crate::context::Context;
 use crate::oracle::{Arrival, Tracker};
 use crate::payload::Head;
@@ -108,8 +108,7 @@ async fn publish(
     let mut payload = head.to_bytes().to_vec();
     payload.resize(context.args.payload, b'.');
     let publication = Publication::new(topic.clone(), Bytes::from(payload));
-    publisher.queue_publish(&publication, QoS::AtLeastOnce, false, Some(first_packet_id()));
-    publisher.flush().await?;
+    publisher.publish(&publication, false).await?;
     let answer = tokio::time::timeout(context.args.loss_timeout(), publisher.receive());
     match answer.await.context("timeout while waiting for PUBACK")?? {
         Packet::PubAck(ack) if !ack.reason_code.is_error() => Ok(()),

@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
 
-use crate::client::first_packet_id;
+use crate::client::{Client, first_packet_id};
 use crate::context::Context;
 use crate::fleet::{Fleet, PublishOptions, connect_all};
 use crate::load::wait_until;
@@ -77,9 +77,7 @@ async fn await_last_stored(context: &Context, plan: &Plan) -> anyhow::Result<()>
         .iter()
         .map(|topic| format!("{topic}/{last}"))
         .collect();
-    let mut client = connect_all(context, 'r', false, vec![Vec::new()])
-        .await?
-        .remove(0);
+    let mut client = Client::connect(&context.target(0), &context.identity('r', 0, false)).await?;
     client.queue_subscribe(&filters, QoS::AtMostOnce, first_packet_id())?;
     client.flush().await?;
     let mut missing = filters.len();
@@ -98,9 +96,7 @@ async fn await_last_stored(context: &Context, plan: &Plan) -> anyhow::Result<()>
 
 /// Removes the retained messages by publishing empty ones. [MQTT-3.3.1-6]
 async fn remove_all(context: &Context, plan: &Plan) -> anyhow::Result<()> {
-    let mut client = connect_all(context, 'r', false, vec![Vec::new()])
-        .await?
-        .remove(0);
+    let mut client = Client::connect(&context.target(0), &context.identity('r', 0, false)).await?;
     for topic in &plan.topics {
         for number in 0..context.args.messages {
             let topic = TopicName::parse(ByteString::from(format!("{topic}/{number}")))

@@ -60,13 +60,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
 async fn publish(context: &Context, topic: &str, payload: Bytes, retain: bool) -> anyhow::Result<()> {
     let topic = TopicName::parse(topic.into()).map_err(|error| anyhow!("check --prefix: {error}"))?;
     let mut client = Client::connect(&context.target(0), &context.identity('p', 0, false)).await?;
-    client.queue_publish(
-        &Publication::new(topic, payload),
-        QoS::AtLeastOnce,
-        retain,
-        Some(first_packet_id()),
-    );
-    client.flush().await?;
+    client.publish(&Publication::new(topic, payload), retain).await?;
     timeout(TIMEOUT, client.await_puback())
         .await
         .context("timeout while waiting for PUBACK")??;

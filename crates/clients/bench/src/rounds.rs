@@ -105,8 +105,7 @@ impl Rounds {
             .subscribe(&[self.topic.as_str().to_owned()], QoS::AtLeastOnce)
             .await?;
         let publication = Publication::new(self.topic.clone(), self.payload.clone());
-        client.queue_publish(&publication, QoS::AtLeastOnce, false, Some(first_packet_id()));
-        client.flush().await?;
+        client.publish(&publication, false).await?;
         tokio::time::timeout(STEP_TIMEOUT, await_both(&mut client))
             .await
             .context("timeout while waiting for the message")??;

@@ -10,7 +10,7 @@ use mqtt_codec::{Packet, ProtocolVersion, Publication, QoS, ReasonCode};
 use mqtt_topic::TopicName;
 use rand::RngExt;
 
-use crate::client::{Client, Identity, first_packet_id};
+use crate::client::{Client, Identity};
 
 /// Time limit for the acknowledgement, and for the message after it.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,8 +84,7 @@ impl SmokeTest {
             .await?;
         let mut publisher = self.connect(&format!("{name}-publisher")).await?;
         let publication = Publication::new(topic, Bytes::from(name.clone()));
-        publisher.queue_publish(&publication, QoS::AtLeastOnce, false, Some(first_packet_id()));
-        publisher.flush().await?;
+        publisher.publish(&publication, false).await?;
         tokio::time::timeout(STEP_TIMEOUT, publisher.await_puback())
             .await
             .context("timeout while waiting for PUBACK")??;
