@@ -57,6 +57,10 @@ pub(super) enum Stream {
     Memory(DuplexStream),
 }
 
+trait Io: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
+
 impl Stream {
     /// Connects, including the handshakes of TLS and WebSocket.
     pub(super) fn connect(target: &Target) -> BoxFuture<'_, anyhow::Result<Self>> {
@@ -80,6 +84,16 @@ impl Stream {
             Self::WebSocket(stream) => stream.inner().socket(),
             Self::Memory(_) => None,
         }
+    }
+
+    fn io(self: Pin<&mut Self>) -> Pin<&mut dyn Io> {
+        let stream: &mut dyn Io = match self.get_mut() {
+            Self::Tcp(stream) => stream,
+            Self::Tls(stream) => stream,
+            Self::WebSocket(stream) => stream,
+            Self::Memory(stream) => stream,
+        };
+        Pin::new(stream)
     }
 
     async fn connect_socket(target: &Target) -> anyhow::Result<Self> {
@@ -110,23 +124,13 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::WebSocket(stream) => Pin::new(stream).poll_read(context, buffer),
-            Self::Memory(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
+        self.io().poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::WebSocket(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Memory(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
+        self.io().poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -134,12 +138,7 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::WebSocket(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::Memory(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-        }
+        self.io().poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -147,20 +146,10 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_flush(context),
-            Self::Tls(stream) => Pin::new(stream).poll_flush(context),
-            Self::WebSocket(stream) => Pin::new(stream).poll_flush(context),
-            Self::Memory(stream) => Pin::new(stream).poll_flush(context),
-        }
+        self.io().poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Self::Tcp(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::WebSocket(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Memory(stream) => Pin::new(stream).poll_shutdown(context),
-        }
+        self.io().poll_shutdown(context)
     }
 }
