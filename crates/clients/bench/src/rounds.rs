@@ -25,7 +25,7 @@ pub(crate) fn are_persistent(args: &Args) -> bool {
 
 /// A client that repeats a cycle.
 pub(crate) struct Rounds {
-    kind: Kind,
+    scenario: Scenario,
     /// One target for each address, used in turn.
     targets: Vec<Target>,
     identity: Identity,
@@ -36,27 +36,12 @@ pub(crate) struct Rounds {
     client: Option<Client>,
 }
 
-#[derive(Clone, Copy)]
-enum Kind {
-    /// Connect, subscribe, publish, receive and disconnect. The whole cycle is measured.
-    Visit,
-    /// Connect to the next address while the previous connection is still open. The time until
-    /// CONNACK is measured.
-    Takeover,
-    /// Subscribe to a new filter, and unsubscribe afterwards. The time until SUBACK is measured.
-    Subscribe,
-}
-
 impl Rounds {
     /// Creates the client with this number.
     pub(crate) fn new(context: &Context, number: usize) -> Self {
         let topic = ByteString::from(format!("{}/{number}", context.root()));
         Self {
-            kind: match context.args.scenario {
-                Scenario::Takeover => Kind::Takeover,
-                Scenario::Subscribe => Kind::Subscribe,
-                _ => Kind::Visit,
-            },
+            scenario: context.args.scenario,
             targets: (0..context.args.address.len())
                 .map(|turn| context.target(number + turn))
                 .collect(),
@@ -76,17 +61,17 @@ impl Rounds {
         let mut rounds = Self::new(context, 0);
         let topic = ByteString::from(format!("{}/churn", context.root()));
         rounds.topic = TopicName::parse(topic).expect("--prefix was checked with the arguments");
-        (rounds.kind, rounds.identity.persistent) = (Kind::Subscribe, false);
+        (rounds.scenario, rounds.identity.persistent) = (Scenario::Subscribe, false);
         rounds
     }
 
     /// Runs one cycle and returns the duration of its measured part.
     pub(crate) async fn next(&mut self) -> anyhow::Result<Duration> {
         self.turn += 1;
-        match self.kind {
-            Kind::Visit => self.visit().await,
-            Kind::Takeover => self.take_over().await,
-            Kind::Subscribe => self.subscribe().await,
+        match self.scenario {
+            Scenario::Takeover => self.take_over().await,
+            Scenario::Subscribe => self.subscribe().await,
+            _ => self.visit().await,
         }
     }
 
@@ -98,6 +83,7 @@ impl Rounds {
         }
     }
 
+    /// Connects, subscribes, publishes, receives and disconnects. The whole cycle is measured.
     async fn visit(&self) -> anyhow::Result<Duration> {
         let began = Instant::now();
         let mut client = Client::connect(&self.targets[0], &self.identity).await?;
@@ -113,21 +99,20 @@ impl Rounds {
         Ok(began.elapsed())
     }
 
+    /// Connects to the next address while the previous connection is still open. The time until
+    /// CONNACK is measured.
     async fn take_over(&mut self) -> anyhow::Result<Duration> {
         let target = &self.targets[self.turn % self.targets.len()];
         let began = Instant::now();
         let client = Client::connect(target, &self.identity).await?;
         let took = began.elapsed();
-        if self.client.replace(client).is_some() {
-            let client = self.client.as_ref();
-            ensure!(
-                client.is_some_and(|client| client.accepted.session_present),
-                "the broker did not resume the session"
-            );
-        }
+        let is_resumed = client.accepted.session_present;
+        let is_first = self.client.replace(client).is_none();
+        ensure!(is_first || is_resumed, "the broker did not resume the session");
         Ok(took)
     }
 
+    /// Subscribes to a new filter, and unsubscribes afterwards. The time until SUBACK is measured.
     async fn subscribe(&mut self) -> anyhow::Result<Duration> {
         let mut client = match self.client.take() {
             Some(client) => client,
