@@ -1,6 +1,6 @@
 //! Writes a file for `access.rules`.
 
-use std::fmt::{self, Write as _};
+use std::fmt::Write as _;
 
 use access::rules::Rules;
 
@@ -20,14 +20,8 @@ pub(super) enum Action {
 }
 
 /// The reason why a rule cannot be written.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::Display)]
 pub(super) struct Unwritable(String);
-
-impl fmt::Display for Unwritable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 impl RulesText {
     /// Adds a rule: `allow publish TOPIC KEY=VALUE...`. The condition `anonymous` has no value.

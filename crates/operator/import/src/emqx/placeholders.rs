@@ -1,6 +1,7 @@
 //! Rewrites texts with the placeholders of EMQX as templates of Flotilla.
 
 use anyhow::{Context, Result};
+use api::escaped;
 
 /// Replaces each `${NAME}` by the result of `convert`, which gets the name and the text so far.
 pub(super) fn replace(
@@ -22,24 +23,11 @@ pub(super) fn replace(
     Ok(result + text)
 }
 
-/// Escapes a text for a URL or a form.
-pub(super) fn percent_encoded(text: &str) -> String {
-    let mut result = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            result.push(byte.into());
-        } else {
-            result.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    result
-}
-
 /// Escapes a template of Flotilla for a form, but keeps its placeholders.
 pub(super) fn for_form(template: &str) -> String {
-    let escaped = |piece: &str| match piece.split_once("${") {
-        Some((before, name)) if !before.ends_with('$') => format!("{}${{{name}", percent_encoded(before)),
-        _ => percent_encoded(&piece.replace("$${", "${")),
+    let escape = |piece: &str| match piece.split_once("${") {
+        Some((before, name)) if !before.ends_with('$') => format!("{}${{{name}", escaped(before)),
+        _ => escaped(&piece.replace("$${", "${")),
     };
-    template.split_inclusive('}').map(escaped).collect()
+    template.split_inclusive('}').map(escape).collect()
 }

@@ -10,7 +10,6 @@ use super::select::Select;
 use crate::emqx::headers::{self, Headers};
 use crate::emqx::installation::Installation;
 use crate::emqx::object::Object;
-use crate::emqx::placeholders::percent_encoded;
 use crate::findings::Findings;
 use crate::output::Lines;
 
@@ -128,7 +127,7 @@ impl<'a> Target<'a> {
 
     fn postgres(&self, select: &Select, draft: &mut Draft) -> Result<()> {
         let server = self.connector.required("server")?;
-        let database = percent_encoded(self.connector.required("database")?);
+        let database = api::escaped(self.connector.required("database")?);
         let mode = if self.has_tls() { "verify-full" } else { "disable" };
         draft
             .lines
