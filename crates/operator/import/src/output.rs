@@ -11,6 +11,10 @@ use toml::Value;
 use super::Check;
 use super::findings::{Findings, SourceLine};
 
+/// The most integrations that a configuration can have.
+pub(super) const INTEGRATIONS_MAX: usize = 100;
+const INTEGRATION_NAME_BYTES_MAX: usize = 64;
+
 /// The place of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Destination {
@@ -181,6 +185,20 @@ impl Output {
         let path = PathBuf::from(&name);
         self.files.push(OwnFile { name, text });
         path
+    }
+
+    /// A valid name that resembles `wanted`, and that no integration has.
+    pub(super) fn integration_name(&self, wanted: &str) -> String {
+        let plain = wanted.replace(|sign: char| !sign.is_ascii_alphanumeric() && sign != '_', "-");
+        let with = |suffix: &str| format!("{plain:.*}{suffix}", INTEGRATION_NAME_BYTES_MAX - suffix.len());
+        let mut name = with("");
+        for number in 2.. {
+            if self.integrations.iter().all(|(known, _)| *known != name) {
+                break;
+            }
+            name = with(&format!("-{number}"));
+        }
+        name
     }
 
     /// Puts the users and rules into files, unless the cluster stores them. Users whose names are

@@ -11,12 +11,10 @@ use super::headers;
 use super::installation::Installation;
 use super::object::Object;
 use crate::findings::Findings;
-use crate::output::Output;
+use crate::output::{INTEGRATIONS_MAX, Output};
 use select::Select;
 use target::{Draft, Target};
 
-/// The most integrations that a configuration can have.
-const INTEGRATIONS_MAX: usize = 100;
 /// The length of a name, which leaves room for a number.
 const NAME_CHARS_MAX: usize = 56;
 
@@ -54,7 +52,7 @@ fn convert_action(
         headers,
         password,
     } = draft_of(action, &select, findings)?;
-    let name = unused_name(rule.name(), output);
+    let name = output.integration_name(&format!("{:.NAME_CHARS_MAX$}", rule.name()));
 
     // The files for the secrets do not exist yet.
     let mut probe = lines.clone();
@@ -94,16 +92,4 @@ fn draft_of(action: &Object<'_>, select: &Select, findings: &mut Findings) -> Re
     let target = target.context("it names no target for HTTP, PostgreSQL or Kafka in these files")?;
     ensure!(target.is_enabled(findings), "its target is disabled");
     target.convert(select, findings)
-}
-
-fn unused_name(rule: &str, output: &Output) -> String {
-    let mut base = rule.replace(|sign: char| !sign.is_ascii_alphanumeric() && sign != '_', "-");
-    base.truncate(NAME_CHARS_MAX);
-    let mut name = base.clone();
-    let mut number = 1;
-    while output.integrations.iter().any(|(known, _)| *known == name) {
-        number += 1;
-        name = format!("{base}-{number}");
-    }
-    name
 }

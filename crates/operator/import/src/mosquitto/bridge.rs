@@ -10,13 +10,11 @@ use config::ByteSize;
 use mqtt_topic::TopicName;
 
 use super::super::findings::{Findings, Severity, SourceLine};
-use super::super::output::{Lines, Output};
+use super::super::output::{INTEGRATIONS_MAX, Lines, Output};
 use super::line::Line;
 use super::words::{self, Counterpart};
 use topics::{CleanSessions, TopicLine};
 
-const BRIDGES_MAX: usize = 100;
-const NAME_BYTES_MAX: usize = 64;
 /// The default port of mosquitto, also with TLS.
 const DEFAULT_PORT: u16 = 1883;
 /// Folders in which distributions keep the operating system's certificate authorities.
@@ -164,8 +162,8 @@ impl Bridge {
 
     /// The keys for the address, the topics and TLS.
     fn target(&self, output: &Output, findings: &mut Findings) -> Result<Lines, String> {
-        if output.integrations.len() >= BRIDGES_MAX {
-            return Err(format!("there can be at most {BRIDGES_MAX} integrations"));
+        if output.integrations.len() >= INTEGRATIONS_MAX {
+            return Err(format!("there can be at most {INTEGRATIONS_MAX} integrations"));
         }
         let address = self.address.as_ref().ok_or("it has no usable `address`")?;
         let scheme = if self.tls.is_on { "mqtts" } else { "mqtt" };
@@ -180,17 +178,11 @@ impl Bridge {
 
     /// A valid name that no other integration has.
     fn integration_name(&self, output: &Output, findings: &mut Findings) -> String {
-        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let plain = self.name.replace(|letter| !is_plain(letter), "-");
-        let plain = if plain.is_empty() { "bridge" } else { &plain };
-        let with = |suffix: &str| format!("{plain:.*}{suffix}", NAME_BYTES_MAX - suffix.len());
-        let mut name = with("");
-        for number in 2.. {
-            if output.integrations.iter().all(|(known, _)| *known != name) {
-                break;
-            }
-            name = with(&format!("-{number}"));
-        }
+        let name = output.integration_name(if self.name.is_empty() {
+            "bridge"
+        } else {
+            &self.name
+        });
         if name != self.name {
             findings.note(
                 &self.place,
