@@ -123,12 +123,10 @@ impl Import {
             }
             _ => {}
         }
-        let is_converted = self.read_bridge(line, cursor.bridge)
-            || self.read_access(line, cursor.listener)
-            || self.read_listener(line, cursor.listener)
-            || self.read_limit(line);
-        if !is_converted {
-            self.report(line, counterpart(line));
+        match self.convert(line, cursor) {
+            Ok(true) => {}
+            Ok(false) => self.report(line, counterpart(line)),
+            Err(problem) => self.findings.error(&line.place, line.key, problem),
         }
         let is_missing = || !line.path(&self.main).exists();
         if words::FILES.contains(&line.key) && is_missing() {
@@ -137,14 +135,12 @@ impl Import {
         }
     }
 
-    fn read_listener(&mut self, line: &Line<'_>, listener: usize) -> bool {
-        match self.listeners[listener].take(line, &self.main) {
-            Ok(is_taken) => is_taken,
-            Err(problem) => {
-                self.findings.error(&line.place, line.key, problem);
-                true
-            }
-        }
+    /// Converts a line. Returns `false` if no configuration key corresponds to it.
+    fn convert(&mut self, line: &Line<'_>, cursor: &Cursor) -> Result<bool, String> {
+        Ok(self.read_bridge(line, cursor.bridge)
+            || self.read_access(line, cursor.listener)?
+            || self.listeners[cursor.listener].take(line, &self.main)?
+            || self.read_limit(line))
     }
 
     fn read_bridge(&mut self, line: &Line<'_>, bridge: Option<usize>) -> bool {

@@ -34,17 +34,7 @@ pub(super) struct NamedFile {
 impl Import {
     /// Converts a line about users or access rules. Returns `false` if the line is about something
     /// else.
-    pub(super) fn read_access(&mut self, line: &Line<'_>, listener: usize) -> bool {
-        match self.access(line, listener) {
-            Ok(is_access) => is_access,
-            Err(problem) => {
-                self.findings.error(&line.place, line.key, problem);
-                true
-            }
-        }
-    }
-
-    fn access(&mut self, line: &Line<'_>, listener: usize) -> Result<bool, String> {
+    pub(super) fn read_access(&mut self, line: &Line<'_>, listener: usize) -> Result<bool, String> {
         if line.key == "per_listener_settings" {
             return self.per_listener_settings(line.boolean()?).map(|()| true);
         }

@@ -8,6 +8,7 @@ use super::super::findings::{FOREIGN_PAGES, Findings, SourceLine};
 use super::super::output::Lines;
 use super::access::Security;
 use super::line::Line;
+use super::paths::files_in;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Listener {
@@ -242,7 +243,8 @@ impl Listener {
             return;
         };
         // An unreadable folder may be that of another machine.
-        let files = hashed_files(folder).ok();
+        // OpenSSL looks for CAs in files with names like `5ad8a5d6.0`.
+        let files = files_in(folder, |extension| extension.parse::<u8>().is_ok()).ok();
         let completes_chain = match (&self.cert, &files) {
             (Some(cert), Some(files)) => lengthens_chain(cert, self.ca.as_deref(), files),
             _ => false,
@@ -306,19 +308,6 @@ impl Listener {
             Ipv4Addr::UNSPECIFIED.into()
         }
     }
-}
-
-/// The files of a folder in which OpenSSL looks for CAs. Their names are like `5ad8a5d6.0`.
-fn hashed_files(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        let extension = path.extension().and_then(|extension| extension.to_str());
-        if extension.is_some_and(|extension| extension.parse::<u8>().is_ok()) {
-            files.push(path);
-        }
-    }
-    Ok(files)
 }
 
 /// Sets a file. Fails if it is set already: mosquitto does not start with two such lines.

@@ -116,12 +116,7 @@ impl Import {
 
     /// Copies the password files, or takes their users for the cluster.
     fn password_files(&mut self, opened: &mut [Convertible]) {
-        let named = |one: &Convertible| {
-            one.security
-                .password_file
-                .as_ref()
-                .map(|named| named.path.clone())
-        };
+        let named = |one: &Convertible| path_of(&one.security.password_file);
         let mut paths: Vec<_> = opened.iter().map(named).collect();
         match (self.destination, common(&paths)) {
             (Destination::Configuration, _) => {}
@@ -152,7 +147,7 @@ impl Import {
 
     /// Names the ACL files, or converts the one of all listeners for the cluster.
     fn acl_files(&mut self, opened: &mut [Convertible]) {
-        let named = |one: &Convertible| one.security.acl_file.as_ref().map(|named| named.path.clone());
+        let named = |one: &Convertible| path_of(&one.security.acl_file);
         let paths: Vec<_> = opened.iter().map(named).collect();
         match (self.destination, common(&paths)) {
             (Destination::Cluster, Some(path)) => self.output.rules = files::rules(path, &mut self.findings),
@@ -232,12 +227,7 @@ impl Import {
     /// Converts the data file of the dynamic security plugin. Its users and rules apply to all
     /// listeners.
     fn dynamic_security(&mut self, opened: &[Convertible]) {
-        let file = |one: &Convertible| {
-            one.security
-                .dynamic_security
-                .as_ref()
-                .map(|named| named.path.clone())
-        };
+        let file = |one: &Convertible| path_of(&one.security.dynamic_security);
         let found = opened
             .iter()
             .find_map(|one| Some((one, one.security.dynamic_security.as_ref()?)));
@@ -291,6 +281,10 @@ impl Convertible {
         self.listener
             .lines(&self.place, self.is_anonymous(), is_closed, findings)
     }
+}
+
+fn path_of(file: &Option<NamedFile>) -> Option<PathBuf> {
+    file.as_ref().map(|named| named.path.clone())
 }
 
 /// The file that all listeners use.

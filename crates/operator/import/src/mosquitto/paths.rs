@@ -72,17 +72,24 @@ fn is_outside(path: &Path, main: &Path) -> bool {
 
 /// Lists the `*.conf` files of a folder, sorted by name: `a` before `B`, and `A` before `a`.
 fn configurations_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "conf") {
-            files.push(path);
-        }
-    }
+    let mut files = files_in(folder, |extension| extension == "conf")?;
     files.sort_by_key(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let letters = name.bytes().map(|byte| (byte.to_ascii_uppercase(), byte));
         letters.collect::<Vec<_>>()
     });
+    Ok(files)
+}
+
+/// The files of a folder whose extensions are wanted.
+pub(super) fn files_in(folder: &Path, is_wanted: fn(&str) -> bool) -> std::io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        let extension = path.extension().and_then(|extension| extension.to_str());
+        if extension.is_some_and(is_wanted) {
+            files.push(path);
+        }
+    }
     Ok(files)
 }
