@@ -21,12 +21,7 @@ pub(super) fn make(
 ) {
     let (messages, bytes) = needed(database);
     let (messages_max, bytes_max) = limits(configuration);
-    let window = number(
-        configuration,
-        "limits",
-        "in_flight_max",
-        Limits::default().in_flight_max.into(),
-    );
+    let window = limit(configuration, "in_flight_max", Limits::default().in_flight_max);
     // Twice the need, since more messages arrive before a device returns.
     let mut raised = Vec::new();
     if messages_max.is_some_and(|max| messages > max + window) {
@@ -79,14 +74,7 @@ pub(super) fn admit_client_ids(
         .map(|id| id.len() as u64)
         .max()
         .unwrap_or(0);
-    if longest
-        <= number(
-            configuration,
-            "limits",
-            key,
-            Limits::default().client_id_bytes_max.into(),
-        )
-    {
+    if longest <= limit(configuration, key, Limits::default().client_id_bytes_max) {
         return;
     }
     let setting = format!("`limits.{key} = {longest}`");
@@ -127,9 +115,10 @@ fn limits(configuration: &Table) -> (Option<u64>, Option<u64>) {
     )
 }
 
-fn number(configuration: &Table, section: &str, key: &str, default: u64) -> u64 {
-    let number = value(configuration, section, key).and_then(Value::as_integer);
-    number.map_or(default, i64::unsigned_abs)
+/// A number in `[limits]`.
+fn limit(configuration: &Table, key: &str, default: impl Into<u64>) -> u64 {
+    let number = value(configuration, "limits", key).and_then(Value::as_integer);
+    number.map_or(default.into(), i64::unsigned_abs)
 }
 
 fn value<'a>(configuration: &'a Table, section: &str, key: &str) -> Option<&'a Value> {
