@@ -2,7 +2,6 @@
 //! line.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 
 use clap::CommandFactory;
 use clap_complete::aot::{Bash, Zsh, generate};
@@ -19,7 +18,7 @@ struct CommandCompletions {
     values: Vec<(String, String)>,
 }
 
-pub(crate) fn print(shell: Shell) -> anyhow::Result<()> {
+pub(crate) fn script(shell: Shell) -> Vec<u8> {
     let mut command = Arguments::command();
     let mut script = Vec::new();
     match shell {
@@ -27,10 +26,7 @@ pub(crate) fn print(shell: Shell) -> anyhow::Result<()> {
         Shell::Zsh => generate(Zsh, &mut command, "flotilla", &mut script),
         Shell::Fish => script = fish(command).into_bytes(),
     }
-    match io::stdout().write_all(&script) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
-    }
+    script
 }
 
 fn collect(command: &clap::Command, words: &str, commands: &mut Vec<CommandCompletions>) {

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::arguments::HealthArguments;
 use ctl::http;
-use terminal::EXIT_PROBLEM_FOUND;
+use terminal::exit_code;
 
 pub(crate) fn run(arguments: &HealthArguments) -> anyhow::Result<ExitCode> {
     let path = match (arguments.live, arguments.started) {
@@ -12,13 +12,8 @@ pub(crate) fn run(arguments: &HealthArguments) -> anyhow::Result<ExitCode> {
         (false, true) => "/startupz",
         (false, false) => "/readyz",
     };
-    let answer = http::ask(&http::Request::get(
-        &ctl::Endpoint::new(&arguments.admin, &arguments.tls)?,
-        path,
-    ))?;
+    let endpoint = ctl::Endpoint::new(&arguments.admin, &arguments.tls)?;
+    let answer = http::ask(&http::Request::get(&endpoint, path))?;
     print!("{}", answer.body);
-    match answer.status {
-        200 => Ok(ExitCode::SUCCESS),
-        _ => Ok(ExitCode::from(EXIT_PROBLEM_FOUND)),
-    }
+    Ok(exit_code(answer.status == 200))
 }

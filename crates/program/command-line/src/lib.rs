@@ -14,6 +14,7 @@ mod prepare_upgrade;
 mod recover;
 mod smoke_test;
 
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use admin::SharedBroker;
@@ -69,8 +70,8 @@ pub fn main_with(build: BuildInfo, on_start: fn(SharedBroker)) -> ExitCode {
         Command::SmokeTest(arguments) => smoke_test::run(&arguments),
         Command::PrepareUpgrade(arguments) => prepare_upgrade::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::CreateSecret(arguments) => create_secret::run(&arguments).map(|()| ExitCode::SUCCESS),
-        Command::Completions { shell } => completions::print(shell).map(|()| ExitCode::SUCCESS),
-        Command::Man => man::print().map(|()| ExitCode::SUCCESS),
+        Command::Completions { shell } => print_document(&completions::script(shell)),
+        Command::Man => print_document(man::page(command()).as_bytes()),
         Command::Pub(arguments) => Ok(flotilla_client::publish(&arguments)),
         Command::Sub(arguments) => Ok(flotilla_client::subscribe(&arguments)),
         Command::Import(arguments) => import::run(&arguments, flotilla_server::check_configuration),
@@ -87,5 +88,13 @@ pub fn main_with(build: BuildInfo, on_start: fn(SharedBroker)) -> ExitCode {
             let refused = error.downcast_ref::<ctl::Refused>();
             refused.map_or(ExitCode::FAILURE, ctl::Refused::exit_code)
         }
+    }
+}
+
+/// Prints a text as it is. A reader that has left is no failure.
+fn print_document(text: &[u8]) -> anyhow::Result<ExitCode> {
+    match io::stdout().write_all(text) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(ExitCode::SUCCESS),
     }
 }

@@ -2,7 +2,6 @@
 //! line.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 
 use clap::{Arg, Command};
 use clap_mangen::roff::{Inline, Roff, bold, italic, roman};
@@ -58,14 +57,7 @@ const LISTS: [(&str, &[(&str, &str)]); 4] = [
     ),
 ];
 
-pub(crate) fn print() -> anyhow::Result<()> {
-    match io::stdout().write_all(page(crate::command()).as_bytes()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
-    }
-}
-
-fn page(program: Command) -> String {
+pub(crate) fn page(program: Command) -> String {
     let mut program = program.disable_help_subcommand(true);
     program.build();
     let source = format!("flotilla {}", env!("CARGO_PKG_VERSION"));
