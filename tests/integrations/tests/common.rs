@@ -84,8 +84,11 @@ pub(crate) async fn wait_error(admin: SocketAddr, text: &str) -> Result<()> {
 /// Waits until the backlog is empty, and returns the answers of the dead letters.
 pub(crate) async fn wait_drained(admin: SocketAddr) -> Result<Vec<String>> {
     wait_view(admin, |view| view["stream"]["backlog"] == 0).await?;
-    let letters: Value =
-        serde_json::from_str(&ctl(admin, "integrations dead-letters list out --output json")?)?;
+    let list = ctl(
+        admin,
+        "integrations dead-letters list out --limit 0 --output json",
+    )?;
+    let letters: Value = serde_json::from_str(&list)?;
     let letters = letters["items"]
         .as_array()
         .or(letters.as_array())
