@@ -48,6 +48,22 @@ pub struct Publication {
     /// 0: not known. Since protocol 10.
     #[prost(uint64, tag = "15")]
     pub as_of_ms: u64,
+    /// Set on a retained message that an integration has made of another one. Since protocol 10.
+    #[prost(message, optional, boxed, tag = "16")]
+    pub original: ::core::option::Option<::prost::alloc::boxed::Box<Original>>,
+}
+/// The place of the message or record that an integration has taken in. Time and offset order the
+/// retained values of a topic, however late each was published.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Original {
+    /// The cluster's time at which it arrived in the backlog, or was read from Kafka.
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// It was a dead letter, and replaces no later value.
+    #[prost(bool, tag = "3")]
+    pub is_requeued: bool,
 }
 /// The fencing token of an integration that publishes in this cluster. A destination that has seen a
 /// higher epoch of the same stream refuses the message.

@@ -85,16 +85,25 @@ async fn a_requeue_sets_no_value_back_and_ends_with_the_last_dead_letter() -> Re
     let messages = [
         unfit("in/replaced", 10),
         unfit("in/deleted", 10).retain(),
+        Message::new("in/twice", r#"{"right": 5}"#),
         unfit("in/twice", 10),
         unfit("in/twice", 20),
         Message::new("in/replaced", r#"{"right": 95}"#),
         Message::new("in/deleted", "").retain(),
     ];
+    // So the value 5 is stored after the later dead letters of its topic have arrived.
+    ctl(admin, "integrations pause out")?;
     publish(address, "tank", messages).await?;
+    ctl(admin, "integrations resume out")?;
     ensure!(wait_drained(admin).await?.len() == 4);
     let mut reader = connect(address, "reader").await?;
     reader.subscribe("out/#", 1).await?;
-    ensure!(next_message(&mut reader).await?.1 == "95");
+    let mut values = [
+        next_message(&mut reader).await?.1,
+        next_message(&mut reader).await?.1,
+    ];
+    values.sort();
+    assert_eq!(values, ["5", "95"]);
 
     edit(&node, 0, "payload.right", "payload.left")?;
     ctl(admin, "integrations dead-letters requeue out --all")?;

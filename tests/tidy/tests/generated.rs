@@ -23,6 +23,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.RestoreSession.will")
         .boxed(".flotilla.v1.NodeSettings.messages")
         .boxed(".flotilla.v1.Publication.timer")
+        .boxed(".flotilla.v1.Publication.original")
         .boxed(".flotilla.v1.OutboxRecord.author")
         .boxed(".flotilla.v1.OutboxRecord.body.presence")
         .boxed(".flotilla.v1.Connect.presence")

@@ -33,14 +33,13 @@ impl Inlet<'_> {
         let mut bytes = 0;
         // Each entry is the number of new messages for one original, or the reason for having none.
         let mut counts = Vec::new();
-        // Dead letters go apart, since they are compared with the values of all earlier messages.
-        let are_requeued = batch.first().is_some_and(|first| first.is_requeued());
-        for message in batch.iter().take_while(|one| one.is_requeued() == are_requeued) {
+        for message in batch {
             counts.push(convert(message).map(|new| {
                 let count = new.len();
                 bytes += new.iter().map(|new| new.payload.len()).sum::<usize>();
                 new_messages.extend(new.into_iter().map(|new| NewMessage {
                     accepted_ms: Some(message.time_ms()),
+                    original: Some(requeue::original_of(self.context, message)),
                     retain: new.retain && message.may_retain(),
                     ..new
                 }));
@@ -50,16 +49,10 @@ impl Inlet<'_> {
                 break;
             }
         }
-        let context = self.context;
-        let mut letters = Vec::new();
-        if are_requeued {
-            if let Err(failure) = requeue::spare_later_values(context, &mut new_messages).await {
-                return vec![failure.into(); batch.len()];
-            }
-            letters.clone_from(&new_messages);
-        }
-        let results = context.publish(self.feed, self.publisher, new_messages).await;
-        requeue::remember_dates(context, &letters).await;
+        let results = self
+            .context
+            .publish(self.feed, self.publisher, new_messages)
+            .await;
         let mut results = results.into_iter();
         let outcome = |count| match count {
             Ok(count) => outcome_of(results.by_ref().take(count)),

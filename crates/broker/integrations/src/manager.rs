@@ -185,7 +185,6 @@ impl Integrations {
             stream: None,
             fence: None,
             health: Arc::new(Health::new(name, Counters::new(name), 0)),
-            original_dates: Arc::default(),
             closing: CancellationToken::new(),
         }
     }

@@ -88,7 +88,6 @@ impl IntegrationRun {
                 stream: Some(Arc::clone(&stream)),
                 fence,
                 health: Arc::new(health),
-                original_dates: Arc::default(),
                 closing: CancellationToken::new(),
             },
             stream,

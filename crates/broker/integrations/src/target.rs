@@ -6,14 +6,12 @@ use broker::operator::{Feed, NewMessage, Operator, Outcome as Published, Runner}
 use cluster::proto::{Fence, Stream};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Failure, Outcome};
 use crate::health::{Health, Source};
 use crate::message::{Message, short_hash};
 use crate::pace::Backoff;
-use crate::requeue::OriginalDates;
 
 /// Most messages in a batch, unless the configuration says otherwise.
 pub(crate) const BATCH_MESSAGES: usize = 1000;
@@ -92,7 +90,6 @@ pub struct Context {
     /// The token for messages that it publishes here.
     pub(crate) fence: Option<Fence>,
     pub(crate) health: Arc<Health>,
-    pub(crate) original_dates: Arc<Mutex<OriginalDates>>,
     /// Cancelled when the lanes have ended.
     pub(crate) closing: CancellationToken,
 }

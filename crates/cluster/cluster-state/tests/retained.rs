@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use crate::common::{Shard, message, text};
 use bytestring::ByteString;
 use cluster_proto::shard_command::Command;
-use cluster_proto::{Publication, Retain};
+use cluster_proto::{Original, Publication, Retain};
 use mqtt_topic::{TopicFilter, TopicName};
 use proptest::prelude::*;
 
@@ -220,5 +220,45 @@ proptest! {
         prop_assert_eq!(&shard.retained(&filter), &expected, "{}", filter);
         // One more than the number of levels of any topic.
         prop_assert_eq!(&shard.in_parts(&filter, 5).0, &expected, "{}", filter);
+    }
+}
+
+/// Retains a message on the topic `t`, restarts the shard, and returns the topic's value.
+fn value_after(shard: &mut Shard, payload: &str, original: Option<Original>) -> String {
+    shard.retain(Publication {
+        original: original.map(Box::new),
+        ..message("t", payload, 1)
+    });
+    shard.restart();
+    let mut value = String::new();
+    let mut visit = |publication: &Publication| {
+        value = text(publication);
+        ControlFlow::Continue(())
+    };
+    shard.state.retained_part("t", "", shard.now_ms, 10, &mut visit);
+    value
+}
+
+#[test]
+fn a_requeued_message_replaces_only_a_value_with_an_earlier_original() {
+    let mut shard = Shard::new();
+    let now_ms = shard.now_ms;
+    let earlier_ms = now_ms - 100;
+    for (payload, original, expected) in [
+        ("stored late", Some((earlier_ms, 5, false)), "stored late"),
+        ("lower offset", Some((earlier_ms, 4, true)), "stored late"),
+        ("", Some((earlier_ms - 1, 9, true)), "stored late"),
+        ("higher offset", Some((earlier_ms, 6, true)), "higher offset"),
+        ("not requeued", Some((earlier_ms, 1, false)), "not requeued"),
+        ("of a client", None, "of a client"),
+        ("same time", Some((now_ms, 7, true)), "of a client"),
+        ("later", Some((now_ms + 1, 8, true)), "later"),
+    ] {
+        let original = original.map(|(time_ms, offset, is_requeued)| Original {
+            time_ms,
+            offset,
+            is_requeued,
+        });
+        assert_eq!(value_after(&mut shard, payload, original), expected);
     }
 }

@@ -83,7 +83,7 @@ struct Batch {
     unstored: usize,
     /// Shards that failed to store their part, and why.
     failed: SmallVec<(ShardId, Reply), 1>,
-    /// Indexes of the wills that a newer retained message has kept out. They are not routed.
+    /// Indexes of the wills and requeued dead letters that a newer retained message has kept out.
     outdated: Vec<usize>,
     routed: oneshot::Sender<Routed>,
     /// Keeps other publishers from locking the topics until the destinations have answered.
@@ -456,10 +456,15 @@ impl Batch {
     fn route(self, dispatcher: &Arc<Dispatcher>, lane: &Arc<str>, routes: &LookedUp) {
         let result_of = |message| self.failure(dispatcher, message).map(RoutingResult::failed);
         let mut failed: Vec<_> = self.messages.iter().map(result_of).collect();
-        for index in self.outdated {
-            failed[index] = Some(RoutingResult::failed(Ok(Decision::NoSubscribers)));
-        }
         let mut messages = self.messages;
+        for index in self.outdated {
+            // An integration's dead letter is still delivered, and a will is not.
+            if messages[index].fence.is_some() {
+                messages[index].message.retain = false;
+            } else {
+                failed[index] = Some(RoutingResult::failed(Ok(Decision::NoSubscribers)));
+            }
+        }
         let mut is_routed = failed.iter().map(Option::is_none);
         messages.retain(|_| is_routed.next().unwrap_or(false));
         let role = if self.is_urgent {

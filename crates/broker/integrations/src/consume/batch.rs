@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use broker::operator::{Feed, NewMessage, Outcome as Published};
-use cluster::proto::{Arrival, DeadLetter, StreamRecord};
+use cluster::proto::{Arrival, DeadLetter, Original, StreamRecord};
 
 use super::{Record, Skip, letters};
 use crate::failure::{Failure, Kind};
+use crate::requeue::original_at;
 use crate::shape::is_batch_full;
 use crate::target::Context;
 
@@ -84,13 +85,16 @@ impl<'a> Batch<'a> {
 
     /// Returns the rows of each record.
     pub(super) async fn publish(mut self, context: &Context, publisher: &str) -> Vec<Vec<Row>> {
-        let messages = self
-            .rows
-            .iter()
-            .filter_map(|row| row.content.as_ref().ok().cloned());
-        let outcomes = context
-            .publish(Feed::Consumer, publisher, messages.collect())
-            .await;
+        let mut messages = Vec::new();
+        for row in &self.rows {
+            if let Ok(message) = &row.content {
+                messages.push(NewMessage {
+                    original: Some(row.original(context)),
+                    ..message.clone()
+                });
+            }
+        }
+        let outcomes = context.publish(Feed::Consumer, publisher, messages).await;
         let mut fates = self.fates_of(outcomes);
         self.set_aside(context, publisher, &mut fates).await;
         let mut records = Vec::new();
@@ -169,6 +173,10 @@ impl<'a> Batch<'a> {
 }
 
 impl OpenRow<'_> {
+    fn original(&self, context: &Context) -> Original {
+        original_at(context, self.record.read_ms, self.record.offset())
+    }
+
     /// The dead letter that this fate needs.
     fn letter(&self, fate: &Fate, context: &Context, publisher: &str) -> Option<(DeadLetter, StreamRecord)> {
         let (Fate::SetAside(reason) | Fate::Skipped(reason)) = fate else {
@@ -177,7 +185,7 @@ impl OpenRow<'_> {
         let now_ms = context.operator.now_ms();
         let mut stored = match &self.content {
             Ok(message) => letters::of_message(message, publisher, now_ms),
-            Err(Skip::Unfit(_)) => letters::of_record(self.record, now_ms),
+            Err(Skip::Unfit(_)) => letters::of_record(self.record, self.original(context), now_ms),
             Err(Skip::TooOld(_)) => return None,
         };
         // Later records of its batch are published by now. A requeue has to see them as newer.

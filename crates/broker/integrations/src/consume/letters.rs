@@ -7,7 +7,7 @@
 
 use broker::operator::NewMessage;
 use bytes::Bytes;
-use cluster::proto::{Publication, StreamRecord};
+use cluster::proto::{Original, Publication, StreamRecord};
 use mqtt_codec::MessageProperties;
 use percent_encoding::{CONTROLS, percent_decode_str, percent_encode};
 
@@ -44,7 +44,7 @@ pub(crate) fn of_message(message: &NewMessage, publisher: &str, now_ms: u64) -> 
     cluster::record_of(&publication, now_ms)
 }
 
-pub(super) fn of_record(record: &Record, now_ms: u64) -> StreamRecord {
+pub(super) fn of_record(record: &Record, original: Original, now_ms: u64) -> StreamRecord {
     const ENCODED: &percent_encoding::AsciiSet = &CONTROLS.add(b'%');
     let message = &record.message;
     let mut key = percent_encode(message.key.as_deref().unwrap_or_default(), ENCODED).to_string();
@@ -53,6 +53,7 @@ pub(super) fn of_record(record: &Record, now_ms: u64) -> StreamRecord {
     let publication = Publication {
         properties: with_last(message.properties(), KEY_PROPERTY, &key),
         qos: 1,
+        original: Some(Box::new(original)),
         ..message.publication.clone()
     };
     StreamRecord {
@@ -150,10 +151,16 @@ mod tests {
                 ..Publication::default()
             };
             let record = Record::new(("t".into(), 3), 9, Some(700), key.clone(), content, 900);
-            let Letter::Record(again) = requeued(of_record(&record, 1000)) else {
+            let original = Original {
+                time_ms: 900,
+                offset: 9,
+                is_requeued: false,
+            };
+            let Letter::Record(again) = requeued(of_record(&record, original, 1000)) else {
                 panic!("it is taken for a message");
             };
             assert_eq!((again.id(), again.time_ms()), (record.message.id(), 700));
+            assert_eq!(again.publication.original.as_deref(), Some(&original));
             assert_eq!((again.properties(), again.key), (by_anna(), key));
         }
     }

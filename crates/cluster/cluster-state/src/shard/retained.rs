@@ -398,8 +398,11 @@ impl ShardState {
         }
         let present = self.retained.topics.get(publication.topic.as_str());
         let present = present.filter(|one| !is_past(one.expires_at_ms, context.now_ms));
+        if context.protocol < protocol::DATED_VALUES {
+            publication.original = None;
+        }
         // This comes first, so that a repetition gets the same answer and is not routed either.
-        if present.is_some_and(|present| grace::is_outdated(&publication, present)) {
+        if present.is_some_and(|present| sets_back(&publication, present)) {
             return answer::existed(vec![true]);
         }
         if self
@@ -432,5 +435,17 @@ impl ShardState {
             self.retained.set(publication, &mut self.deadlines);
         }
         answer::done()
+    }
+}
+
+/// Whether a requeued dead letter, or a will that has waited, would replace a later value.
+fn sets_back(new: &Publication, present: &Publication) -> bool {
+    let Some(letter) = new.original.as_ref().filter(|original| original.is_requeued) else {
+        return grace::is_outdated(new, present);
+    };
+    match &present.original {
+        Some(original) => (original.time_ms, original.offset) > (letter.time_ms, letter.offset),
+        // A value without a time, or from the same millisecond, may be the later one.
+        None => present.as_of_ms == 0 || present.as_of_ms >= letter.time_ms,
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::proto::{self, SavedLine, shard_command::Command, shard_response::Response};
+use cluster::proto::{self, Original, SavedLine, shard_command::Command, shard_response::Response};
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use mqtt_codec::{DecodeLimits, MessageProperties, Publication, ReasonCode};
@@ -67,6 +67,8 @@ pub struct NewMessage {
     /// The date at which the cluster has accepted the message that this one repeats, in
     /// milliseconds.
     pub accepted_ms: Option<u64>,
+    /// The place of the message or record that an integration has made it of.
+    pub original: Option<Original>,
     /// The id for its receipts, if it has to be the same in a repeat.
     pub id: Option<String>,
     /// Its idempotency key. All messages of a request have the same sender.
@@ -171,6 +173,7 @@ struct Validated {
     live: Vec<Option<LiveMessage>>,
     keys: Vec<Option<Box<KeyUse>>>,
     outcomes: Vec<Outcome>,
+    originals: Vec<Option<Original>>,
 }
 
 impl Validated {
@@ -259,10 +262,9 @@ impl Operator {
     /// Publishes validated messages. Neighbours that take the same path go together.
     fn send_all<'a>(&'a self, source: Source<'a>, validated: Validated) -> BoxFuture<'a, Vec<Published>> {
         Box::pin(async move {
-            let Validated { live, keys, outcomes } = validated;
-            let mut results = Vec::from_iter(outcomes.into_iter().map(Published::from));
+            let mut results = Vec::from_iter(validated.outcomes.into_iter().map(Published::from));
             let mut rest = VecDeque::new();
-            for (index, (message, key)) in live.into_iter().zip(keys).enumerate() {
+            for (index, (message, key)) in validated.live.into_iter().zip(validated.keys).enumerate() {
                 rest.extend(message.map(|message| (index, message, key)));
             }
             while let Some(path) = rest
@@ -280,9 +282,11 @@ impl Operator {
                     messages.push(message);
                     keys.extend(key);
                 }
+                let originals = Vec::from_iter(indexes.iter().map(|index| validated.originals[*index]));
+                let retain = path == Path::Retained;
                 let sent = match path {
                     Path::Keyed => self.send_keyed(messages, keys).await,
-                    _ => self.send_unkeyed(source, messages, path == Path::Retained).await,
+                    _ => self.send_unkeyed(source, messages, originals, retain).await,
                 };
                 for (index, published) in indexes.into_iter().zip(sent) {
                     results[index] = published;
@@ -308,6 +312,7 @@ impl Operator {
         &self,
         source: Source<'_>,
         messages: Vec<LiveMessage>,
+        originals: Vec<Option<Original>>,
         retain: bool,
     ) -> Vec<Published> {
         let mut all = Vec::new();
@@ -319,8 +324,8 @@ impl Operator {
                 ..unanswered().into()
             });
         }
-        let results =
-            cluster::timeout_despite_stall(RESULTS_TIMEOUT, self.send(source, messages, retain)).await;
+        let sending = self.send(source, messages, originals, retain);
+        let results = cluster::timeout_despite_stall(RESULTS_TIMEOUT, sending).await;
         for (published, result) in all.iter_mut().zip(results.unwrap_or_default()) {
             // Shards give any other message back without a receipt.
             let is_reported = published.id.is_some() && retain;
@@ -357,7 +362,13 @@ impl Operator {
     }
 
     /// Publishes messages that are either all retained or all not retained.
-    async fn send(&self, source: Source<'_>, messages: Vec<LiveMessage>, retain: bool) -> Vec<RoutingResult> {
+    async fn send(
+        &self,
+        source: Source<'_>,
+        messages: Vec<LiveMessage>,
+        originals: Vec<Option<Original>>,
+        retain: bool,
+    ) -> Vec<RoutingResult> {
         let publisher = source.publisher();
         let login = proto::Login {
             user: String::new(),
@@ -386,10 +397,14 @@ impl Operator {
             )
             .await;
         }
-        let messages = messages.map(|published| RetainedPublish {
+        let pairs = messages.zip(originals);
+        let messages = pairs.map(|(published, original)| RetainedPublish {
             may_sync_later: false,
             role: cluster::RoundRole::Skips,
-            stored: to_owned(&published.message, &publisher, &self.owner_of(&published.message)),
+            stored: proto::Publication {
+                original: original.map(Box::new),
+                ..to_owned(&published.message, &publisher, &self.owner_of(&published.message))
+            },
             published,
         });
         retained_order::publish(&self.node.dispatcher, messages.collect()).await
@@ -453,8 +468,10 @@ impl Operator {
         Box::pin(async move {
             let space = messages.first().and_then(|message| message.tenant.clone());
             let tenant = space.map(|space| self.tenant(space));
+            let mut validated = Validated::default();
             let mut checked = Vec::new();
             for message in messages {
+                validated.originals.push(message.original);
                 let source_at_entrance = match message.key {
                     Some(_) => entrance::Source::Keyed(tenant.as_deref()),
                     None => source.at_entrance(tenant.as_deref(), message.accepted_ms),
@@ -474,7 +491,6 @@ impl Operator {
                 });
             }
             let mut results = self.node.admit(candidates).await.into_iter();
-            let mut validated = Validated::default();
             for message in checked {
                 let (_, live, _, mut key) = match message {
                     Ok(message) => message,
@@ -555,6 +571,11 @@ impl Operator {
         let key = message.key.map(|key| KeyUse::new(key, &new));
         if source != Source::Restore {
             new.timer = self.node.take_timer(&via, &mut new.publication)?;
+        }
+        // No shard compares a dead letter with the present value at a timer's end, or before protocol 10.
+        if message.original.is_some_and(|original| original.is_requeued) {
+            new.retain &=
+                new.timer.is_none() && self.node.cluster.protocol() >= cluster::protocol::DATED_VALUES;
         }
         if is_saved {
             new.expires_at = expires_at(&new.publication, self.now_ms());
