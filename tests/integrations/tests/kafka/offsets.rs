@@ -133,7 +133,21 @@ async fn the_own_position_does_not_hold_for_a_topic_that_was_created_during_a_pa
         ctl(node.admin_addr(), "integrations resume out")?;
         expect(&mut door, "new", 0..count).await?;
     }
-    Ok(())
+
+    // The position of an operator's reset has no record to compare.
+    let admin = node.admin_addr();
+    ctl(admin, "integrations pause out")?;
+    kafka.commit("doors", 12).await?;
+    produce_backdated(&kafka, "skipped", 2).await?;
+    ctl(admin, "integrations resume out")?;
+    let has_topic_id = async || ctl(admin, "backup").is_ok_and(|backup| backup.contains("flotilla 12 in "));
+    wait_for(has_topic_id, LIMIT).await?;
+    ctl(admin, "integrations pause out")?;
+    kafka.forget("doors").await?;
+    kafka.recreate_topic("t").await?;
+    produce_backdated(&kafka, "last", 14).await?;
+    ctl(admin, "integrations resume out")?;
+    expect(&mut door, "last", 0..14).await
 }
 
 /// The places of the last record and its marker are taken by two records, by a marker and a record, and

@@ -51,11 +51,15 @@ impl Offsets {
         self.cursors.lock()
     }
 
-    /// The positions that the stream does not have yet.
-    pub(super) fn unrecorded(&self, stream: &Stream) -> Vec<ConsumerOffset> {
+    /// The positions that the stream does not have yet. One without a record, as after an operator's
+    /// reset, gets the id of its topic.
+    pub(super) fn unrecorded(&self, observer: &Observer, stream: &Stream) -> Vec<ConsumerOffset> {
         let recorded = stream.positions.iter();
         let recorded = BTreeMap::from_iter(recorded.map(|one| ((&one.topic, one.partition), one)));
-        let positions = self.positions.lock().clone();
+        let mut positions = self.positions.lock().clone();
+        for (partition, own) in positions.iter_mut().filter(|(_, own)| own.origin.topic == 0) {
+            own.origin = self.origin(observer, partition);
+        }
         let saved = positions.iter().map(|(partition, own)| own.saved(partition));
         saved
             .filter(|one| recorded.get(&(&one.topic, one.partition)) != Some(&one))
@@ -129,13 +133,16 @@ impl Offsets {
     ) -> KafkaResult<bool> {
         let partition = &record.partition;
         let offset = record.offset();
-        let origin = self.origin(client, partition);
+        let origin = self.origin(client.context(), partition);
         let cursor = cursors
             .entry(partition.clone())
             .or_insert_with(|| Cursor::at(Position::at(offset)));
         let step = cursor.step(offset, Fingerprint::of(record, origin));
         let earlier_origin = cursor.last.and_then(|last| last.origin);
         let (position, text) = match step {
+            _ if cursor.finished.origin.is_replaced_by(origin) => {
+                (Position::at(0), created_again(&partition.0))
+            }
             Step::Publish => return Ok(true),
             Step::Ignore => return Ok(false),
             Step::FallBack(own) => {
@@ -168,10 +175,10 @@ impl Offsets {
         Ok(false)
     }
 
-    fn origin(&self, client: &Client, partition: &Partition) -> Origin {
+    fn origin(&self, observer: &Observer, partition: &Partition) -> Origin {
         Origin {
             cluster: self.cluster.get().copied().unwrap_or(0),
-            topic: client.context().topic_id(&partition.0),
+            topic: observer.topic_id(&partition.0),
         }
     }
 
@@ -232,7 +239,8 @@ impl Offsets {
     pub(super) fn finish(&self, client: &Client, record: &Record) {
         let position = Position {
             offset: record.offset() + 1,
-            last: Fingerprint::of(record, self.origin(client, &record.partition)),
+            last: Fingerprint::of(record, self.origin(client.context(), &record.partition)),
+            origin: Origin::default(),
         };
         if let Some(cursor) = self.cursors().get_mut(&record.partition) {
             cursor.finished = position;

@@ -13,6 +13,8 @@ pub(super) struct Position {
     pub(super) offset: u64,
     /// The last finished record. Markers of transactions may follow it.
     pub(super) last: Option<Fingerprint>,
+    /// The topic that the offset is meant for, if there is no `last` to tell it.
+    pub(super) origin: Origin,
 }
 
 /// The facts by which a consumed record is recognized. Times are milliseconds since the Unix epoch.
@@ -36,6 +38,15 @@ impl Origin {
     /// Whether the topic was deleted and created again, and is now this one.
     pub(super) fn is_replaced_by(self, now: Self) -> bool {
         self.cluster == now.cluster && self.topic != now.topic && self.topic != 0 && now.topic != 0
+    }
+
+    fn parse(offset: u64, metadata: &str) -> Option<Self> {
+        let words = metadata.strip_prefix(&format!("{METADATA_MARK} {offset} in "))?;
+        let (cluster, topic) = words.split_once(' ')?;
+        Some(Self {
+            cluster: cluster.parse().ok()?,
+            topic: topic.parse().ok()?,
+        })
     }
 }
 
@@ -76,12 +87,16 @@ impl Fingerprint {
 impl Position {
     /// A position that has no record to compare.
     pub(super) fn at(offset: u64) -> Self {
-        Self { offset, last: None }
+        Self {
+            offset,
+            ..Self::default()
+        }
     }
 
     pub(super) fn parse(offset: u64, metadata: &str) -> Self {
         let last = Fingerprint::parse(offset, metadata);
-        Self { offset, last }
+        let origin = Origin::parse(offset, metadata).unwrap_or_default();
+        Self { offset, last, origin }
     }
 
     /// The position in a partition, if the list has one.
@@ -103,6 +118,8 @@ impl Position {
             if let Some(Origin { cluster, topic }) = last.origin {
                 text += &format!(" {} {cluster} {topic}", last.offset);
             }
+        } else if self.origin.topic != 0 {
+            text += &format!(" in {} {}", self.origin.cluster, self.origin.topic);
         }
         text
     }
@@ -130,6 +147,16 @@ mod tests {
                 (last, metadata)
             );
         }
+    }
+
+    #[test]
+    fn a_position_without_a_record_keeps_its_topic() {
+        let position = Position {
+            origin: Origin { cluster: 1, topic: 2 },
+            ..Position::at(10)
+        };
+        assert_eq!(Position::parse(10, &position.metadata()), position);
+        assert_eq!(Position::parse(12, &position.metadata()), Position::at(12));
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl<'a> Member<'a> {
         let context = self.context;
         let stream = self.stream();
         let note = NotePositions {
-            offsets: self.consumer.offsets.unrecorded(&stream),
+            offsets: self.consumer.offsets.unrecorded(&self.consumer.observer, &stream),
             runner_epoch: Some(context.fence.map_or(0, |fence| fence.epoch)),
         };
         async move {
