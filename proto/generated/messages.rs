@@ -977,6 +977,10 @@ pub struct AppendRecord {
     /// proposer decides whether they count as dropped. Since protocol 10.
     #[prost(uint32, tag = "11")]
     pub unacknowledged: u32,
+    /// Only the ceiling or the stream's own limit refuses it, like a message from an outbox. Since
+    /// protocol 10.
+    #[prost(bool, tag = "12")]
+    pub may_overdraw: bool,
 }
 /// Records what has become of a group's messages.
 #[derive(Clone, PartialEq, ::prost::Message)]

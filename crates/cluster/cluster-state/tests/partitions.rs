@@ -323,6 +323,26 @@ fn has_dropped(shard: &Shard, reason: StreamDrop, count: u64) -> bool {
 }
 
 #[test]
+fn a_full_backlog_takes_an_overdraft_until_the_ceiling() {
+    for (limit, kept) in [(SizeLimit::Disk, vec![0, 2]), (SizeLimit::Ceiling, vec![0])] {
+        let mut shard = filled(GROUP, 1);
+        shard.state.set_queue_room(cluster_proto::QueueRoom {
+            keeps_backlogs: true,
+            ..Default::default()
+        });
+        shard.apply(enforce(limit, Some(1), u64::MAX));
+        for (number, may_overdraw) in [(1, false), (2, true)] {
+            let options = AppendRecord {
+                may_overdraw,
+                ..AppendRecord::default()
+            };
+            shard.apply(append(number, 10, options));
+        }
+        assert_eq!(numbers(&shard), kept);
+    }
+}
+
+#[test]
 fn a_stream_counts_its_drops_if_the_command_names_the_limit() {
     for (limit, counted) in [(SizeLimit::Unknown, 0), (SizeLimit::Disk, 13)] {
         let mut shard = filled(

@@ -63,14 +63,14 @@ async fn append(context: &Context, stream: &Stream, messages: &[Publication]) ->
         entry.push(cluster::record_of(&message, context.operator.now_ms()));
         bytes += message.topic.len() + message.properties.len() + message.payload.len();
         if bytes >= ENTRY_BYTES {
-            streams.insert(stream, std::mem::take(&mut entry)).await?;
+            streams.insert(stream, std::mem::take(&mut entry), false).await?;
             bytes = 0;
         }
     }
     if entry.is_empty() {
         Ok(())
     } else {
-        streams.insert(stream, entry).await
+        streams.insert(stream, entry, false).await
     }
 }
 

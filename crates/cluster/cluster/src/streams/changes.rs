@@ -191,13 +191,20 @@ impl Streams {
             .await
     }
 
-    /// Stores messages in a stream's first partition only, without publishing them.
+    /// Stores messages in a stream's first partition only, without publishing them. With
+    /// `may_overdraw`, they may exceed the stream's share of the disk.
     ///
     /// # Errors
     /// The partition is unknown or full, or its shard is not available.
-    pub async fn insert(&self, stream: &Stream, records: Vec<StreamRecord>) -> Result<(), StreamError> {
+    pub async fn insert(
+        &self,
+        stream: &Stream,
+        records: Vec<StreamRecord>,
+        may_overdraw: bool,
+    ) -> Result<(), StreamError> {
         let command = |record: StreamRecord| {
             let append = AppendRecord {
+                may_overdraw,
                 stored_at_ms: record.stored_at_ms,
                 ..AppendRecord::default()
             };

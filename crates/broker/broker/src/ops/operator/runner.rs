@@ -101,10 +101,10 @@ impl Operator {
             bridges.retain(|stream| !stream.remote_filters.is_empty());
             for bridge in bridges {
                 let records = vec![cluster::record_of(&stored, self.now_ms())];
-                inserts.push(async move { streams.insert(&bridge, records).await });
+                inserts.push(async move { streams.insert(&bridge, records, true).await });
             }
         }
-        // A full backlog drops a deletion like any message. Deleting has to work without room.
+        // The ceiling and a backlog's own limit still drop a deletion. Deleting has to work without room.
         let mut results = join_all(inserts).await;
         results.retain(|result| !matches!(result, Err(StreamError::Conflict(_))));
         results.into_iter().collect()

@@ -236,8 +236,8 @@ impl Partition {
         let count = append.more.saturating_add(1);
         let bytes = size_of(&body);
         // A message of an outbox was acknowledged earlier, so only the ceiling stops it.
-        let overdraws =
-            keeps_backlogs && append.source_shard.is_some() && self.refusing_limit == SizeLimit::Disk;
+        let may_overdraw = append.may_overdraw || append.source_shard.is_some();
+        let overdraws = keeps_backlogs && may_overdraw && self.refusing_limit == SizeLimit::Disk;
         if context.now_ms < self.refuses_until_ms && !overdraws || !self.make_room(append, bytes, store) {
             let reason = StreamDrop::Refused(self.refusing_limit);
             if keeps_backlogs && self.refusing_limit != SizeLimit::Stream {

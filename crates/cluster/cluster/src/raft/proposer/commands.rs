@@ -50,14 +50,15 @@ fn stream_of(command: &ShardCommand) -> Option<u64> {
 }
 
 /// The settings and the records of an append that may be joined. An outbox may resend a message,
-/// and the shard detects that for whole commands only. The same holds for an outdated fence.
+/// and the shard detects that for whole commands only. The same holds for an outdated fence, and
+/// for an overdraft.
 fn as_joinable(command: &mut ShardCommand) -> Option<(&mut AppendRecord, &mut Bytes)> {
     let Some(Command::Partition(partition)) = &mut command.command else {
         return None;
     };
     match (&mut partition.action, &mut partition.body) {
         (Some(Action::Append(append)), Some(body))
-            if append.source_shard.is_none() && command.fence.is_none() =>
+            if append.source_shard.is_none() && !append.may_overdraw && command.fence.is_none() =>
         {
             Some((append, &mut body.payload))
         }
