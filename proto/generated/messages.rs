@@ -2597,6 +2597,9 @@ pub struct RestoreMessage {
     pub missed: u64,
     #[prost(message, optional, tag = "14")]
     pub line: ::core::option::Option<SavedLine>,
+    /// A `waiting` receipt has reported it in its client's present absence. Since protocol 10.
+    #[prost(bool, tag = "15")]
+    pub is_reported: bool,
 }
 /// The proposer's limits for a restored queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5,7 +5,7 @@ use cluster_proto::shard_command::Command;
 use cluster_proto::shard_response::Response;
 use cluster_proto::{
     Acknowledge, Append, Connect, Publication, Receive, RestoreLimits, RestoreMessage, RestoreSession,
-    SavedLine, SequenceRange, Subscription, rejected::Reason,
+    SavedLine, SequenceRange, Subscription, Tracking, rejected::Reason,
 };
 use cluster_state::{DropReason, Effect};
 
@@ -87,6 +87,7 @@ fn backup(shard: &Shard) -> Vec<Command> {
                 share_filter: copy.share_filter.unwrap_or_default(),
                 received: copy.item.received,
                 missed: copy.item.missed,
+                is_reported: copy.is_reported,
                 line: None,
             }));
         }
@@ -421,6 +422,30 @@ fn keeping_messages() -> Shard {
     let mut shard = Shard::new();
     shard.state.set_queue_room(cluster_proto::QueueRoom::default());
     shard
+}
+
+#[test]
+fn a_restore_reports_only_the_commands_that_had_no_waiting_receipt() {
+    for (tracking, receipts) in [(Tracking::Outcome, 1), (Tracking::OutcomeAndWaiting, 2)] {
+        for is_away in [false, true] {
+            let mut before = keeping_messages();
+            let epoch = before.subscriber("c", "a", 1);
+            for text in ["0", "1"] {
+                before.apply(crate::receipts::tracked(message("a", text, 1), tracking));
+            }
+            if is_away {
+                before.disconnect("c", epoch);
+            }
+            let mut after = keeping_messages();
+            for mut command in backup(&before) {
+                if let Command::RestoreMessage(saved) = &mut command {
+                    saved.set_tracking(tracking);
+                }
+                after.apply(command);
+            }
+            assert_eq!(before.outbox().len() + after.outbox().len(), receipts);
+        }
+    }
 }
 
 /// The gap before each delivery of `c`, and the one at the end of its queue.

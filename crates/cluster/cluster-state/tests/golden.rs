@@ -323,6 +323,7 @@ fn restored() -> Shard {
             share_filter: "$share/g/a".into(),
             received: sequence == 6,
             missed: 0,
+            is_reported: false,
             limits: None,
             line: None,
         }));

@@ -282,6 +282,7 @@ fn restore() -> impl Strategy<Value = Command> {
                     }),
                     tracking: i32::from(share_filter.is_empty() && !is_named && !received),
                     missed: sequence % 4,
+                    is_reported: sequence % 2 == 0,
                     line: (qos > 1).then(|| saved_line(backup, 100 + sequence)),
                     digest: if is_named {
                         digest(sequence as u8 / 3)

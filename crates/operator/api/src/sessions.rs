@@ -188,6 +188,9 @@ pub struct SavedMessage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub missed: Option<u64>,
+    /// Whether a `waiting` receipt has reported it. A restore then publishes no second one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reported: bool,
 }
 
 /// One part of a session backup.

@@ -63,6 +63,8 @@ pub struct MessageCopy {
     pub item: QueueItem,
     /// The shared subscription that selected the session.
     pub share_filter: Option<String>,
+    /// A `waiting` receipt has reported it in its client's present absence.
+    pub is_reported: bool,
 }
 
 /// A message of a backup on its way into a queue.
@@ -128,15 +130,18 @@ impl ShardState {
         messages_max: usize,
         bytes_max: usize,
     ) -> Vec<MessageCopy> {
-        let queue = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let is_reported =
+            |sequence| self.keeps_messages() && session.is_some_and(|one| one.has_reported(sequence));
         let share_of = |sequence| {
-            let queue = &queue?.queue;
+            let queue = &session?.queue;
             let (_, delivery) = queue.first_in(sequence..=sequence)?;
             queue.share_of(delivery).map(str::to_owned)
         };
         let (items, _) = self.queue_from(client, from_sequence, messages_max, bytes_max);
         let copy = |item: QueueItem| MessageCopy {
             share_filter: share_of(item.sequence),
+            is_reported: is_reported(item.sequence),
             item,
         };
         items.into_iter().map(copy).collect()
@@ -340,6 +345,12 @@ impl ShardState {
         if session.connected {
             effects.push(session.queue_grew(client));
         }
+        if keeps_gaps && command.is_reported && !command.received && command.tracking() != Tracking::None {
+            // This is the state after a `waiting` receipt, so none follows below.
+            session.queue.set_tracking(command.sequence, Tracking::Outcome);
+            session.is_absence_reported = true;
+            self.sessions.session_changed(id);
+        }
         // An expired one schedules no search, which would drop it before its successor is restored.
         self.note_queued(id, if is_expired { 0 } else { saved.expires_at_ms }, saved.size);
         self.refer_to(saved.message, saved.publication, effects);
@@ -382,6 +393,13 @@ impl ShardState {
 }
 
 impl StoredSession {
+    /// Whether a delivery has receipts, and its absent client is owed no further `waiting`.
+    fn has_reported(&self, sequence: u64) -> bool {
+        let delivery = self.queue.first_in(sequence..=sequence);
+        let is_quiet = !self.connected && self.is_absence_reported && self.waiting_due_ms().is_none();
+        is_quiet && delivery.is_some_and(|(_, delivery)| delivery.tracking() == Tracking::Outcome)
+    }
+
     fn retained_will(&self) -> Option<Will> {
         let will = self.will.as_ref()?.decode();
         will.publication.as_ref()?.retain.then_some(will)

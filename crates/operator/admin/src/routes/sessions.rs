@@ -172,6 +172,7 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
                 share: Some(message.share_filter).filter(|share| !share.is_empty()),
                 received: message.received,
                 missed: Some(message.missed).filter(|missed| *missed > 0),
+                is_reported: message.is_reported,
             })
         }
     }
@@ -225,6 +226,7 @@ fn message_of(message: SavedMessage, line: Option<SavedLine>, now_ms: u64) -> Re
         share_filter: message.share.unwrap_or_default(),
         received: message.received,
         missed: message.missed.unwrap_or(0),
+        is_reported: message.is_reported,
         line,
         ..RestoreMessage::default()
     })
@@ -411,6 +413,7 @@ mod tests {
             share_filter: "$share/g/a".to_owned(),
             received: true,
             missed: 2,
+            is_reported: true,
             backup: 0,
             line: None,
         });

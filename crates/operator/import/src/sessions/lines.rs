@@ -124,6 +124,7 @@ fn saved_message(
         subscription_ids: delivery.subscription_ids.clone(),
         share: None,
         missed: None,
+        is_reported: false,
         received: delivery.stage == Stage::Received,
     }
 }

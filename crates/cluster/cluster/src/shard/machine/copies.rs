@@ -79,7 +79,7 @@ impl Shard {
         copy: MessageCopy,
         entry: &mut DecodedEntry,
     ) -> Result<Option<RestoreMessage>, StorageError> {
-        let MessageCopy { item, share_filter } = copy;
+        let item = copy.item;
         let Some(publication) = self.body(item.message, entry)? else {
             return Ok(None);
         };
@@ -91,9 +91,10 @@ impl Shard {
             qos: u32::from(item.qos),
             retain: item.retain,
             subscription_ids: item.subscription_ids,
-            share_filter: share_filter.unwrap_or_default(),
+            share_filter: copy.share_filter.unwrap_or_default(),
             received: item.received,
             missed: item.missed,
+            is_reported: copy.is_reported,
             ..RestoreMessage::default()
         }))
     }
