@@ -176,6 +176,9 @@ pub struct RestoreStream {
 pub struct StreamRestored {
     /// Whether this cluster still has the very stream that was backed up. It stays unchanged then.
     pub is_newer: bool,
+    /// Whether it was restored earlier and deleted since. It does not come back then.
+    #[serde(default)]
+    pub is_deleted: bool,
     /// Number of newly stored messages. Unless `is_newer`, the others were restored earlier.
     pub restored: u64,
     /// Whether each message has gone to the partition with its saved number.

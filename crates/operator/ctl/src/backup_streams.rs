@@ -119,6 +119,7 @@ pub(super) struct StreamResults {
     #[serde(skip)]
     pub(super) expired: u64,
     newer: StreamCount,
+    deleted: StreamCount,
     pub(super) failed: StreamCount,
 }
 
@@ -133,6 +134,7 @@ impl StreamResults {
         }
         for (what, count) in [
             ("left unchanged, since they still exist", &self.newer),
+            ("restored earlier and deleted since", &self.deleted),
             ("not restored", &self.failed),
         ] {
             if count.streams > 0 {
@@ -147,6 +149,7 @@ impl StreamResults {
 enum State {
     Restoring,
     Newer,
+    Deleted,
     /// A request has failed. Later messages are not sent, or a repeated restore would skip the gap.
     Failed,
 }
@@ -248,6 +251,7 @@ impl<'a> StreamRestore<'a> {
         match self.current.take() {
             Some((_, State::Restoring)) => self.results.restored.streams += 1,
             Some((_, State::Newer)) => self.results.newer.streams += 1,
+            Some((_, State::Deleted)) => self.results.deleted.streams += 1,
             Some((_, State::Failed)) => self.results.failed.streams += 1,
             None => {}
         }
@@ -270,6 +274,7 @@ impl<'a> StreamRestore<'a> {
             let (next_state, places) = match &answer {
                 None => (State::Failed, Some(Places::Unknown)),
                 Some(answer) if answer.is_newer => (State::Newer, Some(Places::Unchanged)),
+                Some(answer) if answer.is_deleted => (State::Deleted, None),
                 Some(answer) if answer.keeps_partitions => (State::Restoring, None),
                 Some(_) => (State::Restoring, Some(Places::Unknown)),
             };
@@ -282,6 +287,7 @@ impl<'a> StreamRestore<'a> {
         match state {
             State::Restoring => self.results.known += count.saturating_sub(restored),
             State::Newer => self.results.newer.messages += count,
+            State::Deleted => self.results.deleted.messages += count,
             State::Failed => self.results.failed.messages += count,
         }
         self.results.restored.messages += restored;

@@ -119,6 +119,20 @@ async fn declared_group_is_restored_with_history_backlog_and_dead_letters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn repeated_restore_does_not_count_a_deleted_stream_as_restored() {
+    let old = start_alone();
+    ctl(&old, "streams declare audit orders/#");
+    publish(old.mqtt_addr(), &["1", "2"]).await;
+    let backup = ctl(&old, "sessions backup");
+    let new = start_alone();
+    restore(new.admin_addr(), &backup).unwrap();
+    ctl(&new, "streams delete audit");
+    let again = restore(new.admin_addr(), &backup).unwrap();
+    assert_eq!(again["restored"], json!({"streams": 0, "messages": 0}));
+    assert_eq!(again["deleted"], json!({"streams": 1, "messages": 2}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backlog_of_an_undeclared_group_is_restored_into_a_cluster() {
     let old = start();
     subscriber(old.mqtt_addr(), "worker", GROUP)

@@ -107,9 +107,11 @@ pub(crate) async fn restore_stream(
     let ops = operator.cluster().ops();
     let is_known = lines.first().is_some_and(|line| ops.has_restored(line));
     // A stream that was deleted after its restore does not come back.
-    if is_newer || is_known && present.is_none() {
+    let is_deleted = is_known && present.is_none();
+    if is_newer || is_deleted {
         return Ok(Json(StreamRestored {
             is_newer,
+            is_deleted,
             restored: 0,
             keeps_partitions: true,
         }));
@@ -147,6 +149,7 @@ pub(crate) async fn restore_stream(
     }
     Ok(Json(StreamRestored {
         is_newer,
+        is_deleted,
         keeps_partitions,
         restored,
     }))
