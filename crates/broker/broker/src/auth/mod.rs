@@ -161,6 +161,22 @@ pub struct Denial {
 }
 
 impl Denial {
+    fn new(reason_code: ReasonCode) -> Self {
+        Self {
+            reason_code,
+            cause: None,
+            is_own_backoff: false,
+        }
+    }
+
+    /// Recent failures keep the login from being checked. They may be those of other clients.
+    fn backed_off(is_own_backoff: bool) -> Self {
+        Self {
+            is_own_backoff,
+            ..Self::new(ReasonCode::ConnectionRateExceeded)
+        }
+    }
+
     /// Whether the credentials were not checked, for a reason that will pass.
     pub(crate) fn is_temporary(&self) -> bool {
         match self.reason_code {
@@ -298,11 +314,7 @@ impl Authenticator for Anonymous {
         let judgement = if login.username.is_some() || login.permits_anonymous {
             Ok(AcceptedLogin::new(login.principal(None), LoginMethod::Anonymous))
         } else {
-            Err(Denial {
-                reason_code: ReasonCode::NotAuthorized,
-                cause: None,
-                is_own_backoff: false,
-            })
+            Err(Denial::new(ReasonCode::NotAuthorized))
         };
         Box::pin(std::future::ready(judgement))
     }

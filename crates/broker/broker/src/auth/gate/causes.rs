@@ -6,8 +6,7 @@ use access::jwt::TokenError;
 use mqtt_codec::ReasonCode;
 
 use super::service::ServiceError;
-use super::{LoginResult, Refusal};
-use crate::auth::DenialCause;
+use crate::auth::{Denial, DenialCause};
 
 /// Maximum length of a reason that quotes a part of a token or of a response.
 const REASON_CHARS_MAX: usize = 300;
@@ -51,12 +50,12 @@ pub(super) fn service_refusal(reason: &str) -> DenialCause {
     )
 }
 
-impl From<ServiceError> for Refusal {
+impl From<ServiceError> for Denial {
     fn from(error: ServiceError) -> Self {
         let refusal = match error {
-            ServiceError::Busy => return Self::busy(),
-            ServiceError::Response(ResponseError::Throttled) => Self::busy(),
-            _ => Self::new(ReasonCode::ServerUnavailable, LoginResult::Unavailable),
+            ServiceError::Busy => return Self::new(ReasonCode::ServerBusy),
+            ServiceError::Response(ResponseError::Throttled) => Self::new(ReasonCode::ServerBusy),
+            _ => Self::new(ReasonCode::ServerUnavailable),
         };
         let advice = "check the authentication service and the section [auth.http]";
         Self {

@@ -7,9 +7,9 @@ use access::scram::{ExchangeStep, Server};
 use bytes::Bytes;
 use mqtt_codec::ReasonCode;
 
+use super::GateState;
 use super::login_queue::{Attempt, LoginKeys, Progress};
-use super::{GateState, LoginResult, Refusal};
-use crate::auth::{AcceptedLogin, Exchange, Login, LoginMethod, Step};
+use crate::auth::{AcceptedLogin, Denial, Exchange, Login, LoginMethod, Step};
 
 pub(super) struct ScramExchange {
     gate: Arc<GateState>,
@@ -34,9 +34,9 @@ impl ScramExchange {
         }
     }
 
-    fn process(&mut self, message: &[u8]) -> Result<Step, Refusal> {
+    fn process(&mut self, message: &[u8]) -> Result<Step, Denial> {
         // This reason code is valid in both CONNACK and DISCONNECT, unlike 0x86.
-        let refusal = || Refusal::new(ReasonCode::NotAuthorized, LoginResult::Refused);
+        let refusal = || Denial::new(ReasonCode::NotAuthorized);
         let address = self.login.address.ip();
         let login_queue = &self.gate.login_queue;
         let mut attempt = Attempt::new(login_queue, LoginKeys::new(address, self.user.as_deref()));

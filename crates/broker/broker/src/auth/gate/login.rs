@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::policy::Policy;
 use super::sources::Passwords;
-use super::{BackendVerdict, GateState, LoginResult, Refusal, causes};
+use super::{BackendVerdict, GateState, causes};
 use crate::auth::question::{Question, QuestionKind};
 use crate::auth::{AcceptedLogin, Denial, DenialCause, Judgement, Login, LoginMethod, Secret};
 
@@ -62,14 +62,10 @@ impl GateState {
             result = Err(refusal);
         }
         self.note(&login, login.username.as_deref(), &result);
-        result.map_err(|refusal| Denial {
-            reason_code: refusal.reason_code,
-            cause: refusal.cause,
-            is_own_backoff: refusal.is_own_backoff,
-        })
+        result
     }
 
-    async fn authenticate(&self, login: &Login, order: &[AuthMethod]) -> Result<AcceptedLogin, Refusal> {
+    async fn authenticate(&self, login: &Login, order: &[AuthMethod]) -> Judgement {
         let has_credentials = login.username.is_some() || login.password.is_some();
         let mut attempt = Attempt::new(&self.login_queue, self.keys(login));
         attempt.tenant = login.tenant;
@@ -117,13 +113,12 @@ impl GateState {
         if login.permits_anonymous && !claims_identity && !self.is_closed_by_stored_users(&login.listener) {
             return Ok(AcceptedLogin::new(login.principal(None), LoginMethod::Anonymous));
         }
-        Err(Refusal {
+        Err(Denial {
             reason_code: if claims_identity {
                 ReasonCode::BadUserNameOrPassword
             } else {
                 ReasonCode::NotAuthorized
             },
-            result: LoginResult::Refused,
             cause,
             is_own_backoff: false,
         })
@@ -167,7 +162,7 @@ impl GateState {
         }
     }
 
-    async fn by_password(&self, login: &Login, attempt: &Arc<Attempt>) -> Result<Decision, Refusal> {
+    async fn by_password(&self, login: &Login, attempt: &Arc<Attempt>) -> Result<Decision, Denial> {
         if !self.has_passwords() {
             return Ok(Decision::NotApplicable);
         }
@@ -180,7 +175,7 @@ impl GateState {
         }
         let Passwords { file, is_stored } = self.passwords(user);
         let verified = self.hashing.verify(&file, user, password, attempt).await;
-        let is_correct = verified.map_err(|_| Refusal::busy())?;
+        let is_correct = verified.map_err(|_| Denial::new(ReasonCode::ServerBusy))?;
         if is_correct
             && !is_stored
             && let Some(upgrades) = &self.upgrades
@@ -198,7 +193,7 @@ impl GateState {
     }
 
     /// The user comes from the token; the user name in CONNECT is ignored.
-    async fn by_token(&self, policy: &Policy, login: &Login) -> Result<Decision, Refusal> {
+    async fn by_token(&self, policy: &Policy, login: &Login) -> Result<Decision, Denial> {
         let (Some(tokens), Some(password)) = (&policy.tokens, &login.password) else {
             return Ok(Decision::NotApplicable);
         };
@@ -207,10 +202,7 @@ impl GateState {
         };
         let verified = tokens.verify(token, self.key_sets.as_deref(), || self.wall_clock().as_secs());
         let Some(verified) = verified.await else {
-            return Err(Refusal::new(
-                ReasonCode::ServerUnavailable,
-                LoginResult::Unavailable,
-            ));
+            return Err(Denial::new(ReasonCode::ServerUnavailable));
         };
         Ok(match verified {
             Ok(valid) => {
@@ -237,7 +229,7 @@ impl GateState {
         policy: &Policy,
         login: &Login,
         attempt: &Arc<Attempt>,
-    ) -> Result<Decision, Refusal> {
+    ) -> Result<Decision, Denial> {
         let (Some(service), Some(endpoint)) = (&self.service, policy.endpoint(QuestionKind::Login)) else {
             return Ok(Decision::NotApplicable);
         };
@@ -304,7 +296,7 @@ impl GateState {
         })
     }
 
-    fn measure(&self, method: AuthMethod, decision: &Result<Decision, Refusal>, started: Instant) {
+    fn measure(&self, method: AuthMethod, decision: &Result<Decision, Denial>, started: Instant) {
         let verdict = match decision {
             Ok(Decision::NotApplicable) => return,
             Ok(Decision::Allow(_)) => BackendVerdict::Allow,

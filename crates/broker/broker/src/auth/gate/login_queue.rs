@@ -23,10 +23,11 @@ use access::backoff::{Backoff, BackoffPolicy, Key};
 use access::failure_budget::FailureBudget;
 use admission::{CONNECT_WAIT, Priority, Queue, Turn};
 use cluster::{Clock, TenantKey};
+use mqtt_codec::ReasonCode;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
-use super::Refusal;
+use crate::auth::Denial;
 pub(super) use attempt::{Attempt, Progress};
 
 /// Time in which the shared budget of an address or a user name regains one failure.
@@ -169,7 +170,7 @@ impl LoginQueue {
     }
 
     /// Checks that no back-off applies to a login.
-    pub(super) fn check(&self, keys: &LoginKeys) -> Result<(), Refusal> {
+    pub(super) fn check(&self, keys: &LoginKeys) -> Result<(), Denial> {
         self.lock_failures().check(keys)
     }
 
@@ -184,7 +185,7 @@ impl LoginQueue {
         key: Key,
         tenant: TenantKey,
         priority: Priority,
-    ) -> Result<QueueSlot, Refusal> {
+    ) -> Result<QueueSlot, Denial> {
         let slots = {
             let LockedFailures { mut inner, now } = self.lock_failures();
             let concurrent_max = inner.concurrent_max(&key, now);
@@ -201,17 +202,18 @@ impl LoginQueue {
             key,
             turn: None,
         };
-        slot.turn = Some(slots.turn(tenant, priority).await.map_err(|_| Refusal::busy())?);
+        let turn = slots.turn(tenant, priority).await;
+        slot.turn = Some(turn.map_err(|_| Denial::new(ReasonCode::ServerBusy))?);
         Ok(slot)
     }
 }
 
 impl LockedFailures<'_> {
-    fn check(&self, keys: &LoginKeys) -> Result<(), Refusal> {
+    fn check(&self, keys: &LoginKeys) -> Result<(), Denial> {
         let queues = self.inner.queue_keys(keys);
         let mut all = keys.credentials.iter().chain(&queues);
         if all.any(|key| !self.inner.wait(key, self.now).is_zero()) {
-            return Err(Refusal::backed_off(self.is_repeated(keys)));
+            return Err(Denial::backed_off(self.is_repeated(keys)));
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ use mqtt_topic::TopicName;
 use tracing::info;
 
 use crate::auth::question::{Question, TopicAnswer};
-use crate::auth::{AcceptedLogin, Authenticator, DenialCause, Exchange, Judgement, Login, LoginMethod};
+use crate::auth::{AcceptedLogin, Authenticator, Denial, Exchange, Judgement, Login, LoginMethod};
 use crate::limits::capacity::Capacity;
 use crate::limits::log_limit::LogLimit;
 use exchange::ScramExchange;
@@ -103,40 +103,6 @@ struct GateState {
     hasher: RandomState,
     refusals: LogLimit,
     metrics: Metrics,
-}
-
-/// Reason for refusing a login: the reason code for the client, and the result for logs and
-/// metrics.
-struct Refusal {
-    reason_code: ReasonCode,
-    result: LoginResult,
-    /// Details for operators.
-    cause: Option<DenialCause>,
-    is_own_backoff: bool,
-}
-
-impl Refusal {
-    fn new(reason_code: ReasonCode, result: LoginResult) -> Self {
-        Self {
-            reason_code,
-            result,
-            cause: None,
-            is_own_backoff: false,
-        }
-    }
-
-    /// Recent failures keep the login from being checked. They may be those of other clients.
-    fn backed_off(is_own_backoff: bool) -> Self {
-        Self {
-            is_own_backoff,
-            ..Self::new(ReasonCode::ConnectionRateExceeded, LoginResult::BackedOff)
-        }
-    }
-
-    /// Too many logins are waiting; the client may try again.
-    fn busy() -> Self {
-        Self::new(ReasonCode::ServerBusy, LoginResult::Busy)
-    }
 }
 
 words! {
@@ -445,7 +411,7 @@ impl GateState {
     }
 
     /// Checks that the client id matches the certificate or is allowed for the user.
-    fn check_client_id(&self, accepted: &AcceptedLogin) -> Result<(), Refusal> {
+    fn check_client_id(&self, accepted: &AcceptedLogin) -> Result<(), Denial> {
         let principal = &accepted.principal;
         let rule = self.auth.client_ids;
         let is_known = |name: &str| self.is_user(name);
@@ -460,18 +426,19 @@ impl GateState {
         if is_permitted {
             Ok(())
         } else {
-            Err(Refusal::new(
-                ReasonCode::ClientIdentifierNotValid,
-                LoginResult::Refused,
-            ))
+            Err(Denial::new(ReasonCode::ClientIdentifierNotValid))
         }
     }
 
     /// Counts the result of a login, and logs a refusal at a limited rate.
-    fn note(&self, login: &Login, user: Option<&str>, result: &Result<AcceptedLogin, Refusal>) {
-        let outcome = result
-            .as_ref()
-            .map_or_else(|refusal| refusal.result, |_| LoginResult::Accepted);
+    fn note(&self, login: &Login, user: Option<&str>, result: &Judgement) {
+        let outcome = match result.as_ref().map_err(|denial| denial.reason_code) {
+            Ok(_) => LoginResult::Accepted,
+            Err(ReasonCode::ConnectionRateExceeded) => LoginResult::BackedOff,
+            Err(ReasonCode::ServerBusy) => LoginResult::Busy,
+            Err(ReasonCode::ServerUnavailable) => LoginResult::Unavailable,
+            Err(_) => LoginResult::Refused,
+        };
         self.metrics.logins[outcome as usize].increment(1);
         let Err(refusal) = result else { return };
         if let Some(left_out) = self.refusals.line() {

@@ -13,7 +13,8 @@ use cluster::TenantKey;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 
-use super::{LoginKeys, LoginQueue, QueueSlot, Refusal};
+use super::{LoginKeys, LoginQueue, QueueSlot};
+use crate::auth::Denial;
 
 /// Time for which a failure keeps its slot, if its address is over budget. The default of eleven
 /// slots then allows 55 failures a second.
@@ -55,25 +56,25 @@ impl Attempt {
     }
 
     /// Waits for a slot in each queue of the login.
-    pub(in crate::auth::gate) async fn wait_for_slots(&mut self) -> Result<(), Refusal> {
+    pub(in crate::auth::gate) async fn wait_for_slots(&mut self) -> Result<(), Denial> {
         let queues = self.begin()?;
         self.pass(queues).await
     }
 
     /// Takes the slots without waiting, for a cheap check such as SCRAM. The queue of the address
     /// is skipped unless the address is over budget.
-    pub(in crate::auth::gate) fn take_slots(&mut self) -> Result<(), Refusal> {
+    pub(in crate::auth::gate) fn take_slots(&mut self) -> Result<(), Denial> {
         let mut queues = self.begin()?;
         if self.priority == Priority::New {
             queues.retain(|key| !matches!(key, Key::Address(_)));
         }
         self.pass(queues)
             .now_or_never()
-            .unwrap_or_else(|| Err(Refusal::backed_off(false)))
+            .unwrap_or_else(|| Err(Denial::backed_off(false)))
     }
 
     /// Sets the priority, and returns the keys of the login's queues.
-    fn begin(&mut self) -> Result<Vec<Key>, Refusal> {
+    fn begin(&mut self) -> Result<Vec<Key>, Denial> {
         let failures = self.login_queue.lock_failures();
         failures.check(&self.keys)?;
         let queues = failures.inner.queue_keys(&self.keys);
@@ -85,7 +86,7 @@ impl Attempt {
         Ok(queues)
     }
 
-    async fn pass(&mut self, queues: Vec<Key>) -> Result<(), Refusal> {
+    async fn pass(&mut self, queues: Vec<Key>) -> Result<(), Denial> {
         for key in queues {
             let slot = self
                 .login_queue
