@@ -3,7 +3,7 @@
 
 use access::Principal;
 use access::rules::Permissions;
-use broker::auth::gate::Gate;
+use broker::auth::gate::Gates;
 use broker::auth::{Anonymous, Authenticator, Exchange, Judgement, Login};
 use cluster::Cluster;
 use futures_util::future::BoxFuture;
@@ -11,7 +11,7 @@ use mqtt_topic::TopicName;
 
 use crate::load::{Hashing, PUMP_USERS, SEPARATOR};
 
-pub(crate) struct RulesOnly(pub(crate) Gate, pub(crate) Hashing);
+pub(crate) struct RulesOnly(pub(crate) Gates, pub(crate) Hashing);
 
 impl Authenticator for RulesOnly {
     fn login(&self, login: Login) -> BoxFuture<'_, Judgement> {

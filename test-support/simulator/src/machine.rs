@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use broker::auth::gate::Gate;
+use broker::auth::gate::Gates;
 use broker::config;
 use broker::operator::Operator;
 use broker::{Broker, BrokerError};
@@ -386,7 +386,7 @@ impl Machine {
             configure_tenants(&mut config, &self.options);
         }
         let clock = self.clock.clone();
-        let gate = Gate::open(&config, clock.clone())
+        let gate = Gates::open(&config, clock.clone())
             .map_err(|problems| BrokerError::Access(format!("{problems:?}")))?;
         let authenticator = Arc::new(RulesOnly(gate, self.pools.hashing(self.options.mixes_logins)));
         let open = |config, clock: Arc<dyn Clock>, observer: Arc<dyn Observer>| {

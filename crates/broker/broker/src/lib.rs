@@ -125,7 +125,7 @@ impl Broker {
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self, BrokerError>> {
         // Logins and sessions expire by the same clock.
         let clock: Arc<dyn Clock> = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
-        let gate = Gates::open(&config, &clock).map_err(|problems| {
+        let gate = Gates::open(&config, Arc::clone(&clock)).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             BrokerError::Access(problems.join("; "))
         });

@@ -1,5 +1,5 @@
 //! Authentication and authorization of clients: the interface between a connection and its
-//! authenticator, including enhanced authentication (MQTT 5.0, section 4.12). `Gate` is the
+//! authenticator, including enhanced authentication (MQTT 5.0, section 4.12). `Gates` is the
 //! authenticator that follows the configuration.
 
 pub(crate) mod author;

@@ -7,12 +7,12 @@ use access::scram::{ExchangeStep, Server};
 use bytes::Bytes;
 use mqtt_codec::ReasonCode;
 
-use super::GateState;
+use super::Gate;
 use super::login_queue::{Attempt, LoginKeys, Progress};
 use crate::auth::{AcceptedLogin, Denial, Exchange, Login, LoginMethod, Step};
 
 pub(super) struct ScramExchange {
-    gate: Arc<GateState>,
+    gate: Arc<Gate>,
     login: Login,
     server: Server,
     /// User name that the client claims, known from its first message.
@@ -22,7 +22,7 @@ pub(super) struct ScramExchange {
 }
 
 impl ScramExchange {
-    pub(super) fn new(gate: Arc<GateState>, login: Login) -> Self {
+    pub(super) fn new(gate: Arc<Gate>, login: Login) -> Self {
         let mut nonce = [0; 18];
         rand::fill(&mut nonce);
         Self {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::login_queue::{Attempt, LoginKeys, Progress};
 use super::policy::Policy;
 use super::sources::Passwords;
-use super::{BackendVerdict, GateState, causes};
+use super::{BackendVerdict, Gate, causes};
 use crate::auth::question::{Question, QuestionKind};
 use crate::auth::{AcceptedLogin, Denial, DenialCause, Judgement, Login, LoginMethod, Secret};
 
@@ -53,7 +53,7 @@ impl Decision {
     }
 }
 
-impl GateState {
+impl Gate {
     pub(super) async fn login(&self, login: Login, order: &[AuthMethod]) -> Judgement {
         let mut result = self.authenticate(&login, order).await;
         if let Ok(accepted) = &result

@@ -1,4 +1,4 @@
-//! `Gate`, the authenticator that follows `[auth]` and `[access]`. It tries the configured login
+//! `Gates`, the authenticator that follows `[auth]` and `[access]`. It tries the configured login
 //! methods in order. If a method is unavailable, the client is refused.
 //!
 //! Users and rules come from files (`Policy`) and from the cluster's replicated state (`Stored`). A
@@ -24,6 +24,7 @@ mod stored;
 mod topics;
 mod verifier;
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::hash::RandomState;
 use std::pin::Pin;
@@ -39,7 +40,7 @@ use arc_swap::ArcSwap;
 use cluster::proto::words;
 use cluster::{Clock, Cluster};
 use config::{Auth, AuthMethod, Config, Listener, Problem};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
@@ -68,15 +69,18 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_millis(100);
 
 const TOPIC_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-pub use by_listener::{Gates, file_problems};
+pub use by_listener::file_problems;
 
-/// Authenticator for all listeners with the same users and rules.
+/// One gate for `[auth]` and `[access]`, and one for each listener with other settings. Each gate
+/// counts failed logins separately; all share the hashing threads.
 #[derive(Clone)]
-pub struct Gate {
-    inner: Arc<GateState>,
+pub struct Gates {
+    common: Arc<Gate>,
+    own: HashMap<String, Arc<Gate>>,
 }
 
-struct GateState {
+/// Decides for all listeners with the same users and rules.
+struct Gate {
     auth: Auth,
     access: config::Access,
     policy: ArcSwap<Policy>,
@@ -139,25 +143,17 @@ struct Metrics {
 }
 
 impl Gate {
-    /// Reads the files and creates the authenticator.
-    ///
-    /// # Errors
-    /// All problems found in them, each with its configuration key.
-    pub fn open(config: &Config, clock: Arc<dyn Clock>) -> Result<Self, Vec<Problem>> {
-        Self::open_beside(None, config, clock)
-    }
-
-    /// Like `open`, for a listener with its own settings. The new gate uses the hashing threads of
-    /// `other`. If both have the same password file, they also share the upgrade of its hashes.
-    fn open_beside(
-        other: Option<(&Self, &Listener)>,
+    /// Reads the files. A gate for a listener with its own settings uses the hashing threads of `other`.
+    /// If both have the same password file, they also share the upgrade of its hashes.
+    fn open(
+        other: Option<(&Arc<Self>, &Listener)>,
         config: &Config,
         clock: Arc<dyn Clock>,
-    ) -> Result<Self, Vec<Problem>> {
+    ) -> Result<Arc<Self>, Vec<Problem>> {
         let auth = config.auth.clone();
         let access = config.access.clone();
         let scope = StoredScope::new(config, other.map(|(_, listener)| listener));
-        let other = other.map(|(gate, _)| &gate.inner);
+        let other = other.map(|(gate, _)| gate);
         let secret = other.map_or_else(rand::random, |other| other.secret);
         let hashing = other.map(|other| Arc::clone(&other.hashing));
         let hashing = hashing.unwrap_or_else(|| Arc::new(Hashing::new(&Capacity::of_this_machine(config))));
@@ -179,7 +175,7 @@ impl Gate {
             keys_max: FAILING_KEYS_MAX,
         };
         let metrics = Metrics::new();
-        let inner = GateState {
+        Ok(Arc::new(Self {
             policy: ArcSwap::from_pointee(policy),
             stored: other.map(|other| Arc::clone(&other.stored)).unwrap_or_default(),
             scope,
@@ -207,18 +203,12 @@ impl Gate {
             metrics,
             auth,
             access,
-        };
-        Ok(Self {
-            inner: Arc::new(inner),
-        })
+        }))
     }
-}
 
-impl Gate {
     /// Reads the files again, for `install`.
     fn load(&self) -> Result<Policy, String> {
-        let inner = &self.inner;
-        Policy::load(&inner.auth, &inner.access, inner.secret).map_err(|problems| {
+        Policy::load(&self.auth, &self.access, self.secret).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(Problem::to_string).collect();
             problems.join("; ")
         })
@@ -226,26 +216,68 @@ impl Gate {
 
     /// Applies newly read files to all further logins.
     fn install(&self, policy: Policy) {
-        let inner = &self.inner;
-        inner.policy.store(Arc::new(policy));
+        self.policy.store(Arc::new(policy));
         self.forget_answers();
-        if let Some(key_sets) = &inner.key_sets {
+        if let Some(key_sets) = &self.key_sets {
             key_sets.refresh();
         }
-        if let Some(upgrades) = &inner.upgrades {
+        if let Some(upgrades) = &self.upgrades {
             upgrades.forget_failed();
         }
-        inner.generation.fetch_add(1, Ordering::AcqRel);
+        self.generation.fetch_add(1, Ordering::AcqRel);
+    }
+
+    fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
+        if self.auth.http.publish_url.is_some() {
+            return true;
+        }
+        let policy = self.policy.load();
+        let principal = self.with_stored_attributes(principal);
+        match (self.stored_rules().as_deref(), policy.rules.as_deref()) {
+            (Some(stored), Some(file)) => stored
+                .might_allow(&principal, topic)
+                .unwrap_or_else(|| file.might_publish(&principal, topic)),
+            (stored, file) => stored
+                .or(file)
+                .is_none_or(|rules| rules.might_publish(&principal, topic)),
+        }
+    }
+
+    fn forget_answers(&self) {
+        let others = [&self.topic_service, &self.superuser_service];
+        for service in self.service.iter().chain(others) {
+            service.forget();
+        }
+    }
+
+    fn has_rules(&self) -> bool {
+        self.access.has_rules() || self.has_stored_rules() || self.auth.http.checks_topics()
+    }
+
+    async fn upkeep(self: Arc<Self>) {
+        let fetching = async {
+            if let Some(key_sets) = &self.key_sets {
+                key_sets.run(|| self.policy.load().key_sets.clone()).await;
+            }
+        };
+        let upgrading = async {
+            if let Some(upgrades) = &self.upgrades {
+                upgrades.run(&self.hashing).await;
+            }
+        };
+        tokio::join!(fetching, upgrading);
     }
 }
 
-impl Authenticator for Gate {
+impl Authenticator for Gates {
     fn login(&self, login: Login) -> Pin<Box<dyn Future<Output = Judgement> + Send + '_>> {
-        Box::pin(self.inner.login(login, &self.inner.auth.order))
+        let gate = self.of(&login.listener);
+        Box::pin(gate.login(login, &gate.auth.order))
     }
 
     fn login_by_token(&self, mut login: Login) -> Option<BoxFuture<'_, Judgement>> {
-        let auth = &self.inner.auth;
+        let gate = self.of(&login.listener);
+        let auth = &gate.auth;
         let mut order = auth.order.clone();
         order.retain(|method| *method != AuthMethod::Password);
         let takes_tokens = (order.contains(&AuthMethod::Jwt) && auth.has_tokens())
@@ -254,38 +286,38 @@ impl Authenticator for Gate {
             return None;
         }
         login.permits_anonymous = false;
-        Some(Box::pin(async move { self.inner.login(login, &order).await }))
+        Some(Box::pin(async move { gate.login(login, &order).await }))
     }
 
     fn exchange(&self, method: &str, login: &Login) -> Option<Box<dyn Exchange>> {
-        if !self.inner.auth.scram || method != scram::METHOD || !self.inner.has_passwords() {
+        let gate = self.of(&login.listener);
+        if !gate.auth.scram || method != scram::METHOD || !gate.has_passwords() {
             return None;
         }
-        Some(Box::new(ScramExchange::new(
-            Arc::clone(&self.inner),
-            login.clone(),
-        )))
+        Some(Box::new(ScramExchange::new(Arc::clone(gate), login.clone())))
     }
 
+    /// Attaches all gates, since they share the common gate's view of the cluster.
     fn attach(&self, cluster: &Cluster) {
-        self.inner.stored.attach(cluster);
+        self.common.stored.attach(cluster);
     }
 
-    fn files(&self, _listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
-        let policy = self.inner.policy.load();
+    fn files(&self, listener: &str) -> (Option<Arc<PasswordFile>>, Option<Arc<Rules>>) {
+        let policy = self.of(listener).policy.load();
         (policy.passwords.clone(), policy.rules.clone())
     }
 
     fn permissions(&self, principal: &Principal) -> Option<Permissions> {
-        self.permissions_with(self.inner.stored_rules().as_deref(), principal)
+        self.permissions_with(self.of_client(principal).stored_rules().as_deref(), principal)
     }
 
     fn permissions_with(&self, stored: Option<&Rules>, principal: &Principal) -> Option<Permissions> {
-        let policy = self.inner.policy.load();
-        let principal = self.inner.with_stored_attributes(principal);
+        let gate = self.of_client(principal);
+        let policy = gate.policy.load();
+        let principal = gate.with_stored_attributes(principal);
         let by_file = policy.rules.as_ref().map(|rules| rules.permissions(&principal));
         let by_rules = match stored {
-            Some(stored) if self.inner.scope.rules => Some(Permissions::joined(
+            Some(stored) if gate.scope.rules => Some(Permissions::joined(
                 stored.permissions(&principal),
                 by_file.unwrap_or_default(),
             )),
@@ -296,7 +328,7 @@ impl Authenticator for Gate {
             Some(acl) => Some(acl.followed_by(by_rules)),
             None => by_rules,
         };
-        let http = &self.inner.auth.http;
+        let http = &gate.auth.http;
         if !http.checks_topics() {
             return permissions;
         }
@@ -305,99 +337,78 @@ impl Authenticator for Gate {
     }
 
     fn ask_about_topic(&self, question: Question) -> BoxFuture<'static, Option<TopicAnswer>> {
-        let inner = Arc::clone(&self.inner);
-        Box::pin(async move { inner.ask_about_topic(question).await })
+        let gate = Arc::clone(&self.common);
+        Box::pin(async move { gate.ask_about_topic(question).await })
     }
 
     fn forget_answers(&self) {
-        for service in self
-            .inner
-            .service
-            .iter()
-            .chain([&self.inner.topic_service, &self.inner.superuser_service])
-        {
-            service.forget();
-        }
+        self.all().for_each(|gate| gate.forget_answers());
     }
 
     fn groups(&self, principal: &Principal) -> Vec<String> {
-        let principal = self.inner.with_stored_attributes(principal);
+        let gate = self.of_client(principal);
+        let principal = gate.with_stored_attributes(principal);
         let mut groups = principal.groups.clone();
-        for rules in self
-            .inner
-            .stored_rules()
-            .iter()
-            .chain(&self.inner.policy.load().rules)
-        {
+        for rules in gate.stored_rules().iter().chain(&gate.policy.load().rules) {
             groups.extend(rules.groups(&principal).into_iter().map(str::to_owned));
         }
         groups
     }
 
+    fn has_user(&self, name: &str) -> bool {
+        self.all().any(|gate| gate.is_user(name))
+    }
+
     fn has_rules(&self) -> bool {
-        self.inner.access.has_rules() || self.inner.has_stored_rules() || self.inner.auth.http.checks_topics()
+        self.all().any(|gate| gate.has_rules())
     }
 
     fn might_publish(&self, principal: &Principal, topic: &TopicName) -> bool {
-        if self.inner.auth.http.publish_url.is_some() {
-            return true;
-        }
-        let policy = self.inner.policy.load();
-        let principal = self.inner.with_stored_attributes(principal);
-        match (self.inner.stored_rules().as_deref(), policy.rules.as_deref()) {
-            (Some(stored), Some(file)) => stored
-                .might_allow(&principal, topic)
-                .unwrap_or_else(|| file.might_publish(&principal, topic)),
-            (stored, file) => stored
-                .or(file)
-                .is_none_or(|rules| rules.might_publish(&principal, topic)),
+        match &principal.listener {
+            Some(listener) => self.of(listener).might_publish(principal, topic),
+            None => self.all().any(|gate| gate.might_publish(principal, topic)),
         }
     }
 
     fn still_accepts(&self, accepted: &AcceptedLogin) -> bool {
+        let gate = self.of_client(&accepted.principal);
         let Principal { user, listener, .. } = &accepted.principal;
         if accepted.by == LoginMethod::Anonymous {
-            return !self
-                .inner
-                .is_closed_by_stored_users(listener.as_deref().unwrap_or_default());
+            return !gate.is_closed_by_stored_users(listener.as_deref().unwrap_or_default());
         }
         // A changed password revokes the login. An upgraded hash of the same password does not.
         let Some(revision) = accepted.password_revision else {
             return true;
         };
-        let upgrades = self.inner.upgrades.as_ref();
+        let upgrades = gate.upgrades.as_ref();
         let after = upgrades.and_then(|upgrades| upgrades.revision_after(revision));
-        let current = self.inner.password_revision(user.as_deref().unwrap_or_default());
+        let current = gate.password_revision(user.as_deref().unwrap_or_default());
         current.is_some_and(|current| current == revision || Some(current) == after)
     }
 
     fn upkeep(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        let inner = Arc::clone(&self.inner);
-        Box::pin(async move {
-            let fetching = async {
-                if let Some(key_sets) = &inner.key_sets {
-                    key_sets.run(|| inner.policy.load().key_sets.clone()).await;
-                }
-            };
-            let upgrading = async {
-                if let Some(upgrades) = &inner.upgrades {
-                    upgrades.run(&inner.hashing).await;
-                }
-            };
-            tokio::join!(fetching, upgrading);
+        let upkeeps: Vec<_> = self.all().cloned().map(Gate::upkeep).collect();
+        Box::pin(async {
+            join_all(upkeeps).await;
         })
     }
 
     fn generation(&self) -> u64 {
-        self.inner.generation.load(Ordering::Acquire)
+        self.common.generation.load(Ordering::Acquire)
     }
 
+    /// Reads all files before any change applies.
     fn reload(&self) -> Result<(), String> {
-        self.load().map(|policy| self.install(policy))
+        let policies: Result<Vec<Policy>, String> = self.all().map(|gate| gate.load()).collect();
+        // The common gate comes last: its generation signals that all have changed.
+        for (gate, policy) in self.all().zip(policies?).collect::<Vec<_>>().into_iter().rev() {
+            gate.install(policy);
+        }
+        Ok(())
     }
 }
 
-impl GateState {
+impl Gate {
     /// The wall clock, for comparison with the times in tokens.
     fn wall_clock(&self) -> Duration {
         Duration::from_millis(self.clock.wall_ms())

@@ -80,7 +80,7 @@ async fn wrong_password_or_read_only_file_keeps_the_hash() {
         |mode| std::fs::set_permissions(world.users(), std::fs::Permissions::from_mode(mode)).unwrap();
     set_mode(0o400);
     let accepted = gate.login(login("carl", "secret-c")).await.unwrap();
-    let upgrades = gate.inner.upgrades.as_ref().unwrap();
+    let upgrades = gate.common.upgrades.as_ref().unwrap();
     while !upgrades.has_failed() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

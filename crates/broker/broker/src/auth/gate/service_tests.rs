@@ -394,7 +394,7 @@ async fn full_request_slots_refuse_with_server_busy_without_tripping_the_breaker
     world.config.auth.http.timeout = TimeSpan::from_millis(50);
     world.config.auth.http.failures_max = 1;
     let gate = world.gate();
-    let slots = &gate.inner.service.as_ref().unwrap().request_slots;
+    let slots = &gate.common.service.as_ref().unwrap().request_slots;
     slots.set_slots(0);
     for _ in 0..3 {
         assert_eq!(login(&gate, "carl", "x").await, Err(ReasonCode::ServerBusy));
@@ -574,7 +574,7 @@ async fn timeouts_lower_the_number_of_requests() {
     for _ in 0..3 {
         assert_eq!(login(&gate, "carl", "x").await, UNAVAILABLE);
     }
-    let slots = &gate.inner.service.as_ref().unwrap().request_slots;
+    let slots = &gate.common.service.as_ref().unwrap().request_slots;
     let turns: Vec<_> = std::iter::from_fn(|| slots.try_turn(cluster::TenantKey::NONE)).collect();
     assert_eq!(turns.len(), 5);
 }

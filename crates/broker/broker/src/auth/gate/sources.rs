@@ -10,7 +10,7 @@ use access::password::PasswordFile;
 use access::rules::Rules;
 use config::{AuthMethod, Config, Listener};
 
-use super::GateState;
+use super::Gate;
 
 /// The stored parts that apply to a gate. A listener with a file of its own uses only that file.
 pub(super) struct StoredScope {
@@ -44,7 +44,7 @@ pub(super) struct Passwords {
     pub(super) is_stored: bool,
 }
 
-impl GateState {
+impl Gate {
     pub(super) fn has_stored_passwords(&self) -> bool {
         self.scope.passwords && self.stored.has_passwords()
     }

@@ -71,8 +71,8 @@ impl World {
         self.files.path().join("users")
     }
 
-    pub(super) fn gate(&self) -> Gate {
-        Gate::open(&self.config, Arc::clone(&self.clock) as Arc<dyn Clock>).unwrap()
+    pub(super) fn gate(&self) -> Gates {
+        Gates::open(&self.config, Arc::clone(&self.clock) as Arc<dyn Clock>).unwrap()
     }
 
     pub(super) fn pass_ms(&self, milliseconds: u64) {
@@ -105,7 +105,7 @@ pub(super) fn from(address: &str, credentials: Option<(&str, &str)>) -> Login {
     }
 }
 
-pub(super) async fn login(gate: &Gate, user: &str, password: &str) -> Result<Option<String>, ReasonCode> {
+pub(super) async fn login(gate: &Gates, user: &str, password: &str) -> Result<Option<String>, ReasonCode> {
     let judged = gate.judge(from("10.0.0.1", Some((user, password)))).await;
     judged.map(|accepted| accepted.principal.user)
 }
@@ -260,13 +260,13 @@ async fn a_verified_password_needs_no_hash_and_gives_no_free_guesses() {
     world.config.auth.failures_free = 2;
     let gate = world.gate();
     assert!(login(&gate, "anna", "secret").await.is_ok());
-    gate.inner.hashing.threads.set_slots(0);
+    gate.common.hashing.threads.set_slots(0);
     assert!(login(&gate, "anna", "secret").await.is_ok());
     for guess in ["a", "b", "c"] {
         let abandoned = std::pin::pin!(login(&gate, "anna", guess));
         assert!(futures_util::poll!(abandoned).is_pending());
     }
-    assert_eq!(gate.inner.hashing.threads.waiting(), 0);
+    assert_eq!(gate.common.hashing.threads.waiting(), 0);
     assert_eq!(
         login(&gate, "anna", "secret").await,
         Err(ReasonCode::ConnectionRateExceeded)
@@ -286,7 +286,7 @@ async fn guessing_from_many_addresses_does_not_lock_out_the_user() {
 }
 
 /// Runs many logins at once, and counts those accepted, refused, and delayed by the back-off.
-async fn burst(gate: &Gate, logins: impl Iterator<Item = Login>) -> [usize; 3] {
+async fn burst(gate: &Gates, logins: impl Iterator<Item = Login>) -> [usize; 3] {
     let judged = futures_util::future::join_all(logins.map(|login| gate.judge(login))).await;
     let mut counts = [0; 3];
     for result in judged {
@@ -319,7 +319,7 @@ async fn concurrent_guesses_count_like_sequential_ones() {
     let [good, judged, too_soon] = burst(&gate, (0..50).map(the_same)).await;
     assert_eq!((good, judged + too_soon), (0, 50));
     assert!((3..=6).contains(&judged), "{judged} of them were checked");
-    assert!(gate.inner.login_queue.are_idle());
+    assert!(gate.common.login_queue.are_idle());
 }
 
 #[tokio::test]
@@ -338,7 +338,7 @@ async fn fleet_behind_one_address_connects_while_guesses_are_delayed() {
     let [good, judged, too_soon] = burst(&gate, (0..300).map(mixed)).await;
     assert_eq!((good, judged + too_soon), (294, 6));
     assert!(judged >= 3, "{judged}");
-    assert!(gate.inner.login_queue.are_idle());
+    assert!(gate.common.login_queue.are_idle());
 }
 
 #[tokio::test]
@@ -483,7 +483,7 @@ async fn full_hashing_queue_refuses_with_server_busy() {
     world.config.auth.hashing_waiting_max = 1;
     let gate = world.gate();
     let held = gate
-        .inner
+        .common
         .hashing
         .threads
         .try_turn(cluster::TenantKey::NONE)
@@ -626,7 +626,7 @@ fn with_own_listener(world: &mut World) -> Gates {
         },
     ];
     world.config.listeners[0].name = "mqtt".to_owned();
-    Gates::open(&world.config, &(Arc::clone(&world.clock) as Arc<dyn Clock>)).unwrap()
+    world.gate()
 }
 
 fn at(listener: &str, user: &str, password: &str) -> Login {

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::service::ServiceError;
-use super::{BackendVerdict, GateState};
+use super::{BackendVerdict, Gate};
 use crate::auth::question::{Question, QuestionKind, TopicAnswer};
 
-impl GateState {
+impl Gate {
     /// Returns the service's decision, or `None` if the service has failed.
     pub(super) async fn ask_about_topic(&self, question: Question) -> Option<TopicAnswer> {
         let about_superuser = question.may_be_superuser.then(|| {
