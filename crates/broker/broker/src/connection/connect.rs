@@ -158,6 +158,11 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         }
     }
 
+    /// The version in which the client is answered. Nothing is written before the decoder knows it.
+    fn version(&self) -> ProtocolVersion {
+        self.decoder.version().unwrap_or(ProtocolVersion::V3_1_1)
+    }
+
     /// Reads the CONNECT, authenticates the client and checks the limits.
     async fn check_connect(&mut self, slot: Option<&HandshakeSlot>) -> Result<Box<CheckedConnect>, Refusal> {
         let mut connect = self.read_connect().await?;
@@ -168,19 +173,19 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         if !self.node.is_ready() {
             Box::pin(self.await_readiness()).await?;
         }
-        self.check_node(connect.version)?;
+        self.check_node()?;
         let mut handshake = self.negotiate(&connect)?;
         // Bans are checked before the expensive login, and again with the verified names.
-        self.check_bans(connect.version, connect.username.as_deref(), None)?;
+        self.check_bans(connect.username.as_deref(), None)?;
         // If users or rules are reloaded from here on, `acquire` has the connection checked again.
         let generation = self.node.authenticator.generation();
         let (accepted, authentication_data) = self.authenticate(&connect, &handshake).await?;
         slot.inspect(|slot| slot.complete());
         let access = access_of(self.node, accepted)
-            .map_err(|(why, detail)| Refusal::new(why, connect.version, ReasonCode::NotAuthorized, detail))?;
+            .map_err(|(why, detail)| Refusal::new(why, ReasonCode::NotAuthorized, detail))?;
         let client = self.client_id(&access, &handshake)?;
         self.tenant.clone_from(&access.tenant);
-        self.check_bans(connect.version, access.user(), Some(&client))?;
+        self.check_bans(access.user(), Some(&client))?;
         let expiry_max = self
             .node
             .limits_of(&access.login.principal)
@@ -190,7 +195,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             Some(will) => Box::pin(self.check_will(&will, &handshake, &access, &client)).await?,
             None => None,
         };
-        let slots = self.take_slots(&access, &client, handshake.version)?;
+        let slots = self.take_slots(&access, &client)?;
         Ok(Box::new(CheckedConnect {
             method: Method::of(&connect),
             handshake,
@@ -219,7 +224,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
     }
 
     /// Refuses every client while the node is not ready, overloaded, draining or full.
-    fn check_node(&mut self, version: ProtocolVersion) -> Result<(), Refusal> {
+    fn check_node(&mut self) -> Result<(), Refusal> {
         let node = self.node;
         let (why, reason_code, detail) = if !node.is_ready() {
             let detail = match node.cluster.ops().leaving() {
@@ -254,21 +259,15 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         } else {
             return Ok(());
         };
-        Err(Refusal::new(why, version, reason_code, detail))
+        Err(Refusal::new(why, reason_code, detail))
     }
 
-    fn check_bans(
-        &mut self,
-        version: ProtocolVersion,
-        user: Option<&str>,
-        client: Option<&str>,
-    ) -> Result<(), Refusal> {
+    fn check_bans(&mut self, user: Option<&str>, client: Option<&str>) -> Result<(), Refusal> {
         let ban = bans::of_connection(&self.node.cluster, &self.origin, user, client);
         self.private_cause = ban.map(|ban| Box::new(Cause::rejected(Rejected::Banned, ban)));
         match self.private_cause {
             Some(_) => Err(Refusal::new(
                 Rejected::Banned,
-                version,
                 ReasonCode::Banned,
                 "the client is banned",
             )),
@@ -292,7 +291,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         };
         panics::contained(|| Handshake::new(connect, limits, assigned)).map_err(|error| {
             let why = rejection_of(self.node, &error, Rejected::Protocol);
-            Refusal::Answer(why, connect.version, error)
+            Refusal::Answer(why, error)
         })
     }
 
@@ -317,13 +316,13 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                     let token = connect.properties.authentication_data.clone();
                     login.password = Some(Secret(token.unwrap_or_default()));
                     let judging = authenticator.login_by_token(login);
-                    judging.ok_or_else(|| unknown_method(connect.version))?
+                    judging.ok_or_else(unknown_method)?
                 } else {
                     login.password = connect.password.clone().map(Secret);
                     authenticator.login(login)
                 };
                 let judgement = self.unless_gone(judging).await?;
-                let accepted = judgement.map_err(|denial| self.denied(denial, connect.version))?;
+                let accepted = judgement.map_err(|denial| self.denied(denial))?;
                 Ok((accepted, None))
             }
         }
@@ -337,18 +336,13 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
             .tenants()
             .client_id(access.tenant.as_deref(), &handshake.client_id, bytes_max);
         let reason_code = ReasonCode::ClientIdentifierNotValid;
-        client.map_err(|detail| Refusal::new(Rejected::Tenant, handshake.version, reason_code, detail))
+        client.map_err(|detail| Refusal::new(Rejected::Tenant, reason_code, detail))
     }
 
     /// Takes a connection slot of the node, and one each of the client's address, user and tenant,
     /// where those may be limited. A client that takes over its own connection may go one beyond
     /// the limit.
-    fn take_slots(
-        &self,
-        access: &ClientAccess,
-        client: &str,
-        version: ProtocolVersion,
-    ) -> Result<Box<[ConnectionSlot]>, Refusal> {
+    fn take_slots(&self, access: &ClientAccess, client: &str) -> Result<Box<[ConnectionSlot]>, Refusal> {
         let limits = self.node.limits_of(&access.login.principal);
         let tenant = access.tenant.as_ref();
         let name: Option<Arc<str>> = tenant.map(|tenant| Arc::from(tenant.name()));
@@ -402,7 +396,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                 .quotas
                 .connections
                 .take(scope, max.saturating_add(takes_over.into()));
-            let refused = || Refusal::new(why, version, ReasonCode::QuotaExceeded, detail);
+            let refused = || Refusal::new(why, ReasonCode::QuotaExceeded, detail);
             taken.push(slot.ok_or_else(refused)?);
         }
         Ok(taken.into())
@@ -415,16 +409,16 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         method: &ByteString,
         login: Login,
     ) -> Result<(AcceptedLogin, Option<Bytes>), Refusal> {
-        let refuse = |why, reason, detail| Refusal::new(why, connect.version, reason, detail);
         let Some(mut exchange) = self.node.authenticator.exchange(method, &login) else {
-            return Err(unknown_method(connect.version));
+            return Err(unknown_method());
         };
         let mut data = connect.properties.authentication_data.clone();
         loop {
             match exchange.step(data.take()) {
                 Step::Success(data, accepted) => return Ok((*accepted, data)),
                 Step::Refuse(reason) => {
-                    return Err(refuse(Rejected::Credentials, reason, "authentication failed"));
+                    let detail = "authentication failed";
+                    return Err(Refusal::new(Rejected::Credentials, reason, detail));
                 }
                 Step::Continue(challenge) => {
                     let reason_code = ReasonCode::ContinueAuthentication;
@@ -434,7 +428,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                         data: Some(challenge),
                         ..Auth::default()
                     };
-                    self.write(&Packet::Auth(auth), connect.version).await;
+                    self.write(&Packet::Auth(auth)).await;
                 }
             }
             match self.read_packet().await? {
@@ -446,7 +440,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                     ));
                 }
                 _ => {
-                    return Err(refuse(
+                    return Err(Refusal::new(
                         Rejected::Protocol,
                         ReasonCode::ProtocolError,
                         "expected an AUTH packet with the same authentication method",
@@ -472,7 +466,7 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
                     }
                     let why = rejection_of(self.node, &error, Rejected::Protocol);
                     return Err(match self.decoder.version() {
-                        Some(version) => Refusal::Answer(why, version, error),
+                        Some(_) => Refusal::Answer(why, error),
                         None => {
                             let other = Cause::other_protocol(&self.input);
                             Refusal::Explained(why, other.unwrap_or_else(|| Cause::protocol(&error)))
@@ -510,9 +504,9 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         self.node.audit.traces.record_event(client, now, traced);
     }
 
-    async fn write(&mut self, packet: &Packet, version: ProtocolVersion) {
+    async fn write(&mut self, packet: &Packet) {
         let mut out = WriteQueue::new();
-        if encode(packet, version, &mut out).is_err() {
+        if encode(packet, self.version(), &mut out).is_err() {
             return;
         }
         let traffic = &self.node.metrics.traffic;
@@ -529,10 +523,9 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
 }
 
 /// [MQTT-4.12.0-1]
-fn unknown_method(version: ProtocolVersion) -> Refusal {
+fn unknown_method() -> Refusal {
     Refusal::new(
         Rejected::Credentials,
-        version,
         ReasonCode::BadAuthenticationMethod,
         "unknown authentication method",
     )

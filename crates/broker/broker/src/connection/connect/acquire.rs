@@ -20,7 +20,7 @@ use cluster::{
     ConnectTicket, ConnectTurn, Ending, Epoch, KickedBy, NodeId, PreviousConnection, TAKEOVER_WAIT, is_later,
 };
 use config::ClientIds;
-use mqtt_codec::{DecodeLimits, Decoder, PacketId, ProtocolVersion, ReasonCode, WriteQueue};
+use mqtt_codec::{DecodeLimits, Decoder, PacketId, ReasonCode, WriteQueue};
 use mqtt_session::{ResumedSession, Session};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
@@ -84,7 +84,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         }
         let tenant = connect.access.tenant_key();
         let ticket = node.cluster.sessions().connect_ticket(&connect.client, tenant);
-        let ticket = ticket.map_err(|why| not_admitted(why, connect.handshake.version))?;
+        let ticket = ticket.map_err(not_admitted)?;
         // The login may have taken long. A client that has given up must not close a connection.
         self.unless_gone(std::future::ready(())).await?;
         let contender = node.registry.contend(connect.client.clone());
@@ -188,7 +188,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             return Ok(false);
         }
         if is_later(previous.arrived_ms, arrived_ms) || self.has_ended() {
-            return Err(Refusal::unavailable(connect.handshake.version, OVERTAKEN));
+            return Err(Refusal::unavailable(OVERTAKEN));
         }
         self.audit_takeover(client, access, Some(&previous.address.to_string()), None);
         previous.mailbox.take_over(Some(Successor {
@@ -372,7 +372,7 @@ impl<S: Stream> PendingConnection<'_, S> {
                 takes_over = true;
             }
             let priority = if tried > 0 { Priority::Begun } else { Priority::New };
-            let turn = self.await_turn(ticket, priority, handshake.version).await?;
+            let turn = self.await_turn(ticket, priority).await?;
             if reserved.is_none() {
                 let is_persistent = handshake.session_expiry_interval > 0;
                 let name_bytes = connect.client.len() + connect.access.user().map_or(0, str::len);
@@ -415,11 +415,11 @@ impl<S: Stream> PendingConnection<'_, S> {
                 // This node's time may differ from the shard's, which must keep no client out.
                 Acquisition::Overtaken { now_ms } if tried == 0 => arrived_ms = self.arrival_by(now_ms),
                 Acquisition::Overtaken { .. } => {
-                    return Err(Refusal::unavailable(handshake.version, OVERTAKEN));
+                    return Err(Refusal::unavailable(OVERTAKEN));
                 }
             }
         }
-        Err(unopened(handshake.version))
+        Err(unopened())
     }
 
     /// Closes the client's connection on another node.
@@ -441,7 +441,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             PreviousConnection::Closed(address) => audit(Some(address)),
             PreviousConnection::NodeDown => audit(None),
             PreviousConnection::MayBeOpen => {
-                return Err(Refusal::unavailable(connect.handshake.version, STILL_OWNED));
+                return Err(Refusal::unavailable(STILL_OWNED));
             }
         }
         Ok(())
@@ -519,7 +519,6 @@ impl<S: Stream> PendingConnection<'_, S> {
             Ok(_) => turn.committed(),
             Err(_) => turn.failed(),
         }
-        let version = connect.handshake.version;
         match answer.map(|answer| answer.response) {
             Ok(Some(Response::Connected(connected))) => Ok(Acquisition::Taken(connected)),
             Ok(Some(Response::Owned(owner))) => Ok(Acquisition::OwnedBy(owner)),
@@ -528,7 +527,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             }
             Ok(Some(Response::Rejected(rejected))) if rejected.reason() == Reason::OtherUser => {
                 self.node.metrics.kept_out.note(client);
-                Err(of_other_user(version))
+                Err(of_other_user())
             }
             Ok(_) => Err(match refused {
                 Some(why) => {
@@ -537,14 +536,14 @@ impl<S: Stream> PendingConnection<'_, S> {
                         Rejected::Disk => (ReasonCode::QuotaExceeded, SHORT_OF_DISK),
                         _ => (ReasonCode::QuotaExceeded, "too many persistent sessions"),
                     };
-                    Refusal::new(why, version, reason_code, detail)
+                    Refusal::new(why, reason_code, detail)
                 }
-                None => unopened(version),
+                None => unopened(),
             }),
             Err(error) => {
                 // The audit log has this refusal, too, and limits its lines in a storm.
                 debug!(client_id = ?client, %error, "connection refused: the session's shard is not available");
-                Err(Refusal::unavailable(version, NO_SHARD))
+                Err(Refusal::unavailable(NO_SHARD))
             }
         }
     }
@@ -622,19 +621,17 @@ async fn notify(node: Arc<Node>, previous: proto::Owner, client: ByteString, by:
     }
 }
 
-fn of_other_user(version: ProtocolVersion) -> Refusal {
+fn of_other_user() -> Refusal {
     Refusal::new(
         Rejected::OtherUser,
-        version,
         ReasonCode::ClientIdentifierNotValid,
         "the session of this client id belongs to another user",
     )
 }
 
-fn unopened(version: ProtocolVersion) -> Refusal {
+fn unopened() -> Refusal {
     Refusal::new(
         Rejected::Unavailable,
-        version,
         ReasonCode::UnspecifiedError,
         "the session could not be opened",
     )

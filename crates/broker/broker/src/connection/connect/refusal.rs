@@ -22,12 +22,12 @@ pub(super) enum Refusal {
     Silent(Rejected, &'static str),
     /// Like `Silent`, with specific advice for operators.
     Explained(Rejected, Cause),
-    /// The client gets a CONNACK with the error's reason code, in this version.
-    Answer(Rejected, ProtocolVersion, ProtocolError),
+    /// The client gets a CONNACK with the error's reason code.
+    Answer(Rejected, ProtocolError),
     /// The reason is temporary, and the client has not caused it. The CONNACK is usually left out:
     /// some libraries never reconnect after one, but all do after a closed connection. A `Cause`,
     /// if present, replaces the default text for operators.
-    Temporary(Rejected, ProtocolVersion, ProtocolError, Option<Box<Cause>>),
+    Temporary(Rejected, ProtocolError, Option<Box<Cause>>),
 }
 
 impl Refusal {
@@ -43,38 +43,33 @@ impl Refusal {
     }
 
     /// A refusal with a reason code, which decides whether it is temporary.
-    pub(super) fn new(
-        why: Rejected,
-        version: ProtocolVersion,
-        reason_code: ReasonCode,
-        detail: &'static str,
-    ) -> Self {
+    pub(super) fn new(why: Rejected, reason_code: ReasonCode, detail: &'static str) -> Self {
         let error = ProtocolError::new(reason_code, detail);
         match reason_code {
             ReasonCode::UnspecifiedError
             | ReasonCode::ServerUnavailable
             | ReasonCode::ServerBusy
             | ReasonCode::UseAnotherServer
-            | ReasonCode::ConnectionRateExceeded => Self::Temporary(why, version, error, None),
-            _ => Self::Answer(why, version, error),
+            | ReasonCode::ConnectionRateExceeded => Self::Temporary(why, error, None),
+            _ => Self::Answer(why, error),
         }
     }
 
-    pub(super) fn unavailable(version: ProtocolVersion, detail: &'static str) -> Self {
+    pub(super) fn unavailable(detail: &'static str) -> Self {
         let error = ProtocolError::new(ReasonCode::ServerUnavailable, detail);
-        Self::Temporary(Rejected::Unavailable, version, error, None)
+        Self::Temporary(Rejected::Unavailable, error, None)
     }
 
     /// The login service has not decided on a topic.
-    pub(super) fn undecided(version: ProtocolVersion) -> Self {
+    pub(super) fn undecided() -> Self {
         let error = ProtocolError::new(ReasonCode::ServerUnavailable, UNDECIDED);
         let cause = Box::new(Cause::undecided());
-        Self::Temporary(Rejected::Unavailable, version, error, Some(cause))
+        Self::Temporary(Rejected::Unavailable, error, Some(cause))
     }
 }
 
 impl<S: Stream> PendingConnection<'_, S> {
-    pub(super) fn denied(&mut self, denial: Denial, version: ProtocolVersion) -> Refusal {
+    pub(super) fn denied(&mut self, denial: Denial) -> Refusal {
         self.private_cause = denial
             .cause
             .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice))
@@ -83,32 +78,31 @@ impl<S: Stream> PendingConnection<'_, S> {
         if denial.is_own_backoff {
             return Refusal::Answer(
                 Rejected::Credentials,
-                version,
                 ProtocolError::new(denial.reason_code, detail),
             );
         }
-        Refusal::new(Rejected::Credentials, version, denial.reason_code, detail)
+        Refusal::new(Rejected::Credentials, denial.reason_code, detail)
     }
 
     /// Whether a temporary refusal gets a CONNACK: by configuration, or to name another server.
-    fn answers_temporary(&self, version: ProtocolVersion, reason_code: ReasonCode) -> bool {
+    fn answers_temporary(&self, reason_code: ReasonCode) -> bool {
         let is_redirection = reason_code == ReasonCode::UseAnotherServer
-            && version == ProtocolVersion::V5
+            && self.version() == ProtocolVersion::V5
             && self.node.server_reference().is_some();
         is_redirection || self.node.config.mqtt.refuse_with_connack
     }
 
     /// The CONNACK of a refusal. Its reason string is left out if the packet would be too large for
     /// the client. [MQTT-3.2.2-19]
-    fn refusal(&self, version: ProtocolVersion, error: ProtocolError) -> Packet {
+    fn refusal(&self, error: ProtocolError) -> Packet {
         let mut explained = ConnAck::new(false, error.reason_code);
         explained.properties.reason_string = Some(error.detail.into());
         if error.reason_code == ReasonCode::UseAnotherServer {
             explained.properties.server_reference = self.node.server_reference();
         }
         let explained = Packet::ConnAck(Box::new(explained));
-        let fits = encoded_len(&explained, version).is_ok_and(|len| len <= self.packet_size_max as usize);
-        if fits {
+        let length = encoded_len(&explained, self.version());
+        if length.is_ok_and(|length| length <= self.packet_size_max as usize) {
             return explained;
         }
         Packet::ConnAck(Box::new(ConnAck::new(false, error.reason_code)))
@@ -205,15 +199,13 @@ impl<S: Stream> PendingConnection<'_, S> {
                 Refusal::Silent(Rejected::Closed, _) if self.read.bytes == 0 => {}
                 Refusal::Silent(_, detail) => self.record(Cause::rejected(why, detail), None),
                 Refusal::Explained(_, cause) => self.record(cause, None),
-                Refusal::Temporary(_, version, error, _)
-                    if !self.answers_temporary(version, error.reason_code) =>
-                {
+                Refusal::Temporary(_, error, _) if !self.answers_temporary(error.reason_code) => {
                     self.record_refusal(why, &error, None);
                 }
-                Refusal::Answer(_, version, error) | Refusal::Temporary(_, version, error, _) => {
+                Refusal::Answer(_, error) | Refusal::Temporary(_, error, _) => {
                     self.record_refusal(why, &error, Some(error.reason_code));
-                    let connack = self.refusal(version, error);
-                    self.write(&connack, version).await;
+                    let connack = self.refusal(error);
+                    self.write(&connack).await;
                 }
             }
             if let Some(stream) = &mut self.stream

@@ -100,7 +100,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             .filter(|(filter, qos)| access.needs_service(filter, *qos) && !access.is_granted(filter, *qos));
         let asked = asking::about_filters(self.node, access, &self.origin, open.collect(), priority);
         let decided = self.unless_gone(asked).await?;
-        let decided = decided.ok_or_else(|| Refusal::undecided(connect.handshake.version))?;
+        let decided = decided.ok_or_else(Refusal::undecided)?;
         forget_denials(self.node, &connect.client, &decided);
         Ok(decided)
     }
@@ -161,7 +161,7 @@ impl<S: Stream> PendingConnection<'_, S> {
         let reason = format!("the login service newly denies the stored subscription {filter:?}");
         let advice = "check the service; if it still denies after a minute, the client gets in without it";
         self.private_cause = Some(Box::new(Cause::new(RefusalKind::Rule, reason, advice)));
-        Err(Refusal::undecided(connect.handshake.version))
+        Err(Refusal::undecided())
     }
 
     /// Asks again later, and forgets the denials that have ended. The client may sleep or go to

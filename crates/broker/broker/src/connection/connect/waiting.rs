@@ -8,7 +8,7 @@ use admission::Priority;
 use bytes::BytesMut;
 use cluster::{ConnectTicket, ConnectTurn, NotAdmitted, fault};
 use futures_util::FutureExt;
-use mqtt_codec::{PacketType, ProtocolVersion, ReasonCode};
+use mqtt_codec::{PacketType, ReasonCode};
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, sleep_until};
 
@@ -48,10 +48,9 @@ impl<S: Stream> PendingConnection<'_, S> {
         &mut self,
         ticket: &'t ConnectTicket,
         priority: Priority,
-        version: ProtocolVersion,
     ) -> Result<ConnectTurn<'t>, Refusal> {
         let turn = self.unless_gone(pin!(ticket.turn(priority))).await?;
-        turn.map_err(|why| not_admitted(why, version))
+        turn.map_err(not_admitted)
     }
 
     /// Waits for a step that can be cancelled, unless the client gives up first.
@@ -107,16 +106,17 @@ impl<S: Stream> PendingConnection<'_, S> {
     }
 }
 
-pub(super) fn not_admitted(why: NotAdmitted, version: ProtocolVersion) -> Refusal {
+pub(super) fn not_admitted(why: NotAdmitted) -> Refusal {
     match why {
-        NotAdmitted::Busy => Refusal::new(Rejected::Busy, version, ReasonCode::ServerBusy, BUSY),
-        NotAdmitted::Unavailable => Refusal::unavailable(version, NO_SHARD),
+        NotAdmitted::Busy => Refusal::new(Rejected::Busy, ReasonCode::ServerBusy, BUSY),
+        NotAdmitted::Unavailable => Refusal::unavailable(NO_SHARD),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use config::Protocol;
+    use mqtt_codec::ProtocolVersion;
     use tokio::io::AsyncWriteExt;
 
     use super::*;

@@ -7,7 +7,7 @@ use access::rules::Verdict;
 use admission::Priority;
 use cluster::{fault, proto};
 use config::DeniedWill;
-use mqtt_codec::{ProtocolVersion, ReasonCode, Will};
+use mqtt_codec::{ReasonCode, Will};
 use mqtt_session::Handshake;
 use mqtt_topic::{TopicFilter, TopicName};
 
@@ -62,15 +62,14 @@ async fn check(
     access: &ClientAccess,
     client: &str,
 ) -> Result<Option<Box<CheckedWill>>, Refusal> {
-    let version = handshake.version;
-    let refuse = |code, detail| Refusal::new(Rejected::Will, version, code, detail);
+    let refuse = |code, detail| Refusal::new(Rejected::Will, code, detail);
     let mut will = will.clone();
     let mut timer = node
         .take_timer(client, &mut will.publication)
         .map_err(|reason| refuse(ReasonCode::TopicNameInvalid, reason))?;
     let own = OwnWill::new(node, &will);
     let denial = access.denial_to_store(&own.topic, will.retain, timer.is_some());
-    if !authorize(node, origin, &own, denial, access, version).await? {
+    if !authorize(node, origin, &own, denial, access).await? {
         return Ok(None);
     }
     let author = author::of_message(
@@ -86,8 +85,8 @@ async fn check(
     }
     if let Some(tenant) = &access.tenant {
         let entered = tenant.enter(will.publication, node.topic_bounds(), &mut None);
-        will.publication = entered
-            .map_err(|error| Refusal::Answer(rejection_of(node, &error, Rejected::Will), version, error))?;
+        will.publication =
+            entered.map_err(|error| Refusal::Answer(rejection_of(node, &error, Rejected::Will), error))?;
     }
     let mut message = LiveMessage {
         publication: will.publication.clone(),
@@ -176,7 +175,7 @@ async fn admit(
         Err(Limited::Overload) => (Rejected::Overload, ReasonCode::ServerBusy, SHORT_OF_MEMORY),
         Err(limited) => (Rejected::Will, ReasonCode::QuotaExceeded, limited.lack_of_room()),
     };
-    Err(Refusal::new(rejected, handshake.version, code, detail))
+    Err(Refusal::new(rejected, code, detail))
 }
 
 /// Returns false if the client connects without its will.
@@ -186,11 +185,10 @@ async fn authorize(
     will: &OwnWill,
     denial: Option<Verdict>,
     access: &ClientAccess,
-    version: ProtocolVersion,
 ) -> Result<bool, Refusal> {
     if denial.is_none() {
         let is_allowed = will.is_allowed(node, access, origin, Priority::New).await;
-        if is_allowed.ok_or_else(|| Refusal::undecided(version))? {
+        if is_allowed.ok_or_else(Refusal::undecided)? {
             return Ok(true);
         }
     }
@@ -201,7 +199,6 @@ async fn authorize(
     }
     Err(Refusal::new(
         Rejected::Will,
-        version,
         ReasonCode::NotAuthorized,
         "the client may not publish to the topic of its will",
     ))
