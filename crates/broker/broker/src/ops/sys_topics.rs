@@ -49,15 +49,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 continue;
             };
             let publication = Publication::new(topic, Bytes::from(value));
-            let message = LiveMessage {
-                publication,
-                qos: QoS::AtMostOnce,
-                retain: true,
-                expires_at: None,
-                timer: None,
-                is_charged: false,
-                has_default_expiry: false,
-            };
+            let message = LiveMessage::new(publication, QoS::AtMostOnce, true);
             node.sys.replace(&message);
             let route = publisher.route(&node.dispatcher, message.publication.topic());
             // The next update replaces a value whose stream is just switching to more partitions.

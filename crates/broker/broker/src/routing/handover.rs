@@ -57,13 +57,8 @@ impl Handover {
         Some(Self {
             group: delivery.share?,
             message: LiveMessage {
-                publication: delivery.publication,
-                qos: delivery.qos,
-                retain: delivery.retain,
                 expires_at: delivery.expires_at.and_then(NonZeroU64::new),
-                timer: None,
-                is_charged: false,
-                has_default_expiry: false,
+                ..LiveMessage::new(delivery.publication, delivery.qos, delivery.retain)
             },
             publisher: "".into(),
             source: None,

@@ -89,13 +89,8 @@ async fn check(
             entered.map_err(|error| Refusal::Answer(rejection_of(node, &error, Rejected::Will), error))?;
     }
     let mut message = LiveMessage {
-        publication: will.publication.clone(),
-        qos: will.qos,
-        retain: will.retain,
-        expires_at: None,
         timer,
-        is_charged: false,
-        has_default_expiry: false,
+        ..LiveMessage::new(will.publication.clone(), will.qos, will.retain)
     };
     let owner = access.owner(&node.live().limits);
     node.complete(

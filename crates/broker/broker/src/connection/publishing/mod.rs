@@ -492,16 +492,7 @@ async fn prepare(
 impl PendingPublish {
     #[inline]
     pub(super) fn new(publication: Publication, qos: QoS, retain: bool, packet_id: Option<PacketId>) -> Self {
-        let message = LiveMessage {
-            publication,
-            qos,
-            retain,
-            expires_at: None,
-            timer: None,
-            is_charged: false,
-            has_default_expiry: false,
-        };
-        Self::of(message, packet_id)
+        Self::of(LiveMessage::new(publication, qos, retain), packet_id)
     }
 
     #[inline]

@@ -559,15 +559,7 @@ impl Operator {
             (_, Some(name)) => format!("api/{name}"),
             (_, None) => "api".to_owned(),
         };
-        let mut new = LiveMessage {
-            publication,
-            qos,
-            retain,
-            expires_at: None,
-            timer: None,
-            is_charged: false,
-            has_default_expiry: false,
-        };
+        let mut new = LiveMessage::new(publication, qos, retain);
         let key = message.key.map(|key| KeyUse::new(key, &new));
         if source != Source::Restore {
             new.timer = self.node.take_timer(&via, &mut new.publication)?;

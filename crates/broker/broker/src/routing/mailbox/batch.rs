@@ -31,6 +31,20 @@ pub(crate) struct LiveMessage {
 }
 
 impl LiveMessage {
+    /// A message without expiry or timer.
+    #[inline]
+    pub(crate) fn new(publication: Publication, qos: QoS, retain: bool) -> Self {
+        Self {
+            publication,
+            qos,
+            retain,
+            expires_at: None,
+            timer: None,
+            is_charged: false,
+            has_default_expiry: false,
+        }
+    }
+
     /// Whether it is meant only for the subscribers that are connected now.
     pub(crate) fn has_zero_expiry(&self) -> bool {
         self.publication.message_expiry_interval() == Some(0)
