@@ -151,14 +151,7 @@ impl<S: Stream> Connection<S> {
         let client = &mut self.client;
         match event {
             Event::Deliver { .. } | Event::DeliverOne(_) => self.delivering.deliver_whole(client, event),
-            Event::Committed {
-                packet_ids,
-                reply,
-                untaken,
-                began,
-            } => self
-                .publishing
-                .batch_answered(client, &packet_ids, reply, untaken, began)?,
+            Event::Committed(answer, began) => self.publishing.batch_answered(client, answer, began)?,
             Event::ReceivedStored(sequences) => {
                 for sequence in sequences {
                     client.session.pubrec_stored(sequence, &mut client.out);

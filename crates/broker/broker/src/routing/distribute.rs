@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cluster::proto::{Fence, Login, ShardResponse, shard_command::Command};
+use cluster::proto::{Fence, Login, shard_command::Command};
 use cluster::{ProposeError, RoundRole};
 use hash_maps::{HashMap, HashMapExt};
 use mqtt_codec::QoS;
@@ -89,11 +89,13 @@ impl RoutingResult {
 }
 
 /// The answer of one destination for a batch.
-pub(crate) struct DestinationAnswer {
-    reply: Reply,
-    messages: SmallVec<usize, 4>,
-    /// `None` for a node.
-    untaken: Option<Untaken<usize>>,
+#[derive(Debug)]
+pub(crate) struct DestinationAnswer<T> {
+    /// The caller's identifier of each message.
+    pub(crate) tickets: SmallVec<T, 4>,
+    pub(crate) reply: Reply,
+    /// The messages that no queue there has taken. `None` for a node.
+    pub(crate) untaken: Option<Untaken<T>>,
 }
 
 /// Messages in flight and the destinations that have not answered yet.
@@ -102,7 +104,7 @@ pub(crate) struct Distribution {
     role: RoundRole,
     results: Vec<RoutingResult>,
     fates: Vec<Fate>,
-    answers: Vec<oneshot::Receiver<DestinationAnswer>>,
+    answers: Vec<oneshot::Receiver<DestinationAnswer<usize>>>,
 }
 
 /// The topics whose routes `distribute` needs.
@@ -319,8 +321,8 @@ impl Distribution {
         self.results
     }
 
-    fn record(&mut self, mut answer: DestinationAnswer) {
-        for index in &answer.messages {
+    fn record(&mut self, mut answer: DestinationAnswer<usize>) {
+        for index in &answer.tickets {
             let result = &mut self.results[*index];
             result.reply = worse(result.reply, answer.reply);
             self.fates[*index].record(index, answer.untaken.as_mut());
@@ -341,30 +343,13 @@ pub(crate) fn send(
     lane: &Arc<str>,
     outgoing: Outgoing<usize>,
     role: RoundRole,
-) -> Vec<oneshot::Receiver<DestinationAnswer>> {
+) -> Vec<oneshot::Receiver<DestinationAnswer<usize>>> {
     let Outgoing { proposals, forwards } = outgoing;
     let mut answers = Vec::new();
     for proposal in proposals {
         let (done, answer) = oneshot::channel();
-        let shared_later = Arc::clone(dispatcher);
-        let shard = proposal.shard;
-        let mut acks = proposal.acks;
-        let report = Box::new(move |result: Result<Vec<ShardResponse>, ProposeError>| {
-            let untaken = Some(acks.untaken(shard, result.as_deref().unwrap_or_default()));
-            let messages = acks.tickets.clone();
-            acks.settle(&shared_later, result, move |reply| {
-                // The receiver may be gone.
-                drop(done.send(DestinationAnswer {
-                    reply,
-                    messages,
-                    untaken,
-                }));
-            });
-        });
-        dispatcher
-            .cluster
-            .shards()
-            .propose_batch_as(proposal.shard, proposal.commands, role, report);
+        // The receiver may be gone.
+        proposal.send(dispatcher, role, move |answer| drop(done.send(answer)));
         answers.push(answer);
     }
     for batch in forwards {
@@ -372,13 +357,7 @@ pub(crate) fn send(
         if !batch.tickets.is_empty() {
             answers.push(answer);
         }
-        batch.send(dispatcher, lane, move |messages, reply| {
-            drop(done.send(DestinationAnswer {
-                reply,
-                messages,
-                untaken: None,
-            }));
-        });
+        batch.send(dispatcher, lane, move |answer| drop(done.send(answer)));
     }
     answers
 }

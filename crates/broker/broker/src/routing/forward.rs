@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use crate::limits::decision::{Decision, Fault, Reply};
 use crate::routing::dispatcher::Dispatcher;
+use crate::routing::distribute::DestinationAnswer;
 use crate::routing::handover::{self, Handover};
 use crate::routing::incoming::outgoing;
 use crate::routing::mailbox::{Follows, LiveMessage};
@@ -42,13 +43,6 @@ pub(crate) struct NodeBatch<T> {
     /// Messages of shared subscriptions. If the node dies before it has them, other members get
     /// them.
     pub(crate) handovers: Vec<Handover>,
-}
-
-/// The work that remains when a batch is answered.
-struct PendingAnswer<T, A> {
-    handovers: Vec<Handover>,
-    tickets: SmallVec<T, 4>,
-    answer: A,
 }
 
 impl<T> NodeBatch<T> {
@@ -112,10 +106,12 @@ impl<T: Send + 'static> NodeBatch<T> {
     }
 
     /// Sends the batch. `answer` is called once, unless no publish waits for it.
-    pub(crate) fn send<A>(self, dispatcher: &Arc<Dispatcher>, lane: &str, answer: A)
-    where
-        A: FnOnce(SmallVec<T, 4>, Reply) + Send + 'static,
-    {
+    pub(crate) fn send(
+        self,
+        dispatcher: &Arc<Dispatcher>,
+        lane: &str,
+        answer: impl FnOnce(DestinationAnswer<T>) + Send + 'static,
+    ) {
         let Self {
             node,
             messages,
@@ -132,13 +128,8 @@ impl<T: Send + 'static> NodeBatch<T> {
         let done: ForwardDone = if tickets.is_empty() {
             Box::new(drop)
         } else {
-            let waiting = PendingAnswer {
-                handovers,
-                tickets,
-                answer,
-            };
             let dispatcher = Arc::clone(dispatcher);
-            Box::new(move |result| waiting.settle(dispatcher, result))
+            Box::new(move |result| settle(dispatcher, handovers, tickets, result, answer))
         };
         let sent = dispatcher.cluster.routes().forward(node, lane, messages, done);
         dispatcher
@@ -147,39 +138,39 @@ impl<T: Send + 'static> NodeBatch<T> {
     }
 }
 
-impl<T, A> PendingAnswer<T, A>
-where
-    T: Send + 'static,
-    A: FnOnce(SmallVec<T, 4>, Reply) + Send + 'static,
-{
-    fn settle(self, dispatcher: Arc<Dispatcher>, result: Result<(), ProposeError>) {
-        let Self {
-            handovers,
+/// Does the work that remains when a batch is answered.
+fn settle<T: Send + 'static>(
+    dispatcher: Arc<Dispatcher>,
+    handovers: Vec<Handover>,
+    tickets: SmallVec<T, 4>,
+    result: Result<(), ProposeError>,
+    answer: impl FnOnce(DestinationAnswer<T>) + Send + 'static,
+) {
+    let then = move |reply| {
+        answer(DestinationAnswer {
             tickets,
-            answer,
-        } = self;
-        if let Err(error) = &result {
-            dispatcher.metrics.not_forwarded(error);
+            reply,
+            untaken: None,
+        })
+    };
+    if let Err(error) = &result {
+        dispatcher.metrics.not_forwarded(error);
+    }
+    match result {
+        Err(ProposeError::Gone) if !handovers.is_empty() => {
+            // Bounded by the number of messages that a lane holds.
+            tokio::spawn(async move { then(handover::all(&dispatcher, handovers).await) });
         }
-        match result {
-            Err(ProposeError::Gone) if !handovers.is_empty() => {
-                // Bounded by the number of messages that a lane holds.
-                tokio::spawn(async move {
-                    let reply = handover::all(&dispatcher, handovers).await;
-                    answer(tickets, reply);
-                });
-            }
-            // Clients of a dead node are disconnected, so nobody is left to receive it.
-            Ok(()) | Err(ProposeError::Gone) => {
-                for Handover { source, group, .. } in &handovers {
-                    if let Some(source) = source {
-                        dispatcher.outbox_dedup.share_taken(*source, group);
-                    }
+        // Clients of a dead node are disconnected, so nobody is left to receive it.
+        Ok(()) | Err(ProposeError::Gone) => {
+            for Handover { source, group, .. } in &handovers {
+                if let Some(source) = source {
+                    dispatcher.outbox_dedup.share_taken(*source, group);
                 }
-                answer(tickets, Ok(Decision::Taken));
             }
-            Err(error) => answer(tickets, reply_to(&error)),
+            then(Ok(Decision::Taken));
         }
+        Err(error) => then(reply_to(&error)),
     }
 }
 
@@ -261,14 +252,15 @@ mod tests {
             .unwrap()
             .learn("a", dead);
         let (sender, answer) = oneshot::channel();
-        let waiting = PendingAnswer {
-            handovers: vec![kept("a", "1"), kept("a", "2")],
-            tickets: SmallVec::from_iter([7]),
-            answer: move |tickets: SmallVec<i32, 4>, reply| {
-                sender.send((tickets.to_vec(), reply)).unwrap();
+        settle(
+            Arc::clone(&node.dispatcher),
+            vec![kept("a", "1"), kept("a", "2")],
+            SmallVec::from_iter([7]),
+            Err(ProposeError::Gone),
+            move |answer: DestinationAnswer<i32>| {
+                sender.send((answer.tickets.to_vec(), answer.reply)).unwrap()
             },
-        };
-        waiting.settle(Arc::clone(&node.dispatcher), Err(ProposeError::Gone));
+        );
         assert_eq!(answer.await.unwrap(), (vec![7], Ok(Decision::Taken)));
         let payloads: Vec<_> = received(&stays).into_iter().map(|(payload, _)| payload).collect();
         assert_eq!(payloads, ["1", "2"]);
@@ -278,12 +270,13 @@ mod tests {
     async fn a_node_that_died_is_not_waited_for() {
         let (_files, node) = node().await;
         let (sender, answer) = oneshot::channel();
-        let waiting = PendingAnswer {
-            handovers: Vec::new(),
-            tickets: SmallVec::from_iter([7]),
-            answer: move |_: SmallVec<i32, 4>, reply| sender.send(reply).unwrap(),
-        };
-        waiting.settle(Arc::clone(&node.dispatcher), Err(ProposeError::Gone));
+        settle(
+            Arc::clone(&node.dispatcher),
+            Vec::new(),
+            SmallVec::from_iter([7]),
+            Err(ProposeError::Gone),
+            move |answer: DestinationAnswer<i32>| sender.send(answer.reply).unwrap(),
+        );
         assert_eq!(answer.await.unwrap(), Ok(Decision::Taken));
     }
 }

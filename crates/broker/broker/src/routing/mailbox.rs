@@ -23,9 +23,8 @@ use tokio::time::Instant;
 
 use crate::auth::receive_filter::ReceiveFilter;
 use crate::limits::crowd::Urgency;
-use crate::limits::decision::Reply;
 use crate::limits::queue_memory::{LARGE_BYTES, QueueReservation};
-use crate::routing::untaken::Untaken;
+use crate::routing::distribute::DestinationAnswer;
 
 pub(crate) use batch::{Arrival, BUFFER_OVERHEAD, Batch, Follows, LiveMessage};
 
@@ -73,15 +72,8 @@ pub(crate) enum Event {
     },
     /// A message of a shared subscription that chose this client.
     DeliverOne(Box<Delivery>),
-    /// A shard or node has answered publishes of this client: it has accepted them, or failed.
-    Committed {
-        packet_ids: SmallVec<PacketId, 4>,
-        reply: Reply,
-        /// Publishes that no queue there has taken. `None` for a node.
-        untaken: Option<Untaken<PacketId>>,
-        /// Time at which the publishes were read.
-        began: Instant,
-    },
+    /// A shard or node has answered the publishes that this client's connection read at that time.
+    Committed(DestinationAnswer<PacketId>, Instant),
     /// The shard has stored that the client sent PUBREC for these deliveries.
     ReceivedStored(Vec<u64>),
     /// The shard has stored that the client sent this PUBREL.

@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use cluster::proto::rejected::Reason;
 use cluster::proto::{ShardCommand, ShardResponse, Size, shard_response::Response};
-use cluster::{ProposeError, REFERENCE_BYTES, ShardId};
+use cluster::{ProposeError, REFERENCE_BYTES, RoundRole, ShardId};
 use mqtt_codec::QoS;
 use smallvec::SmallVec;
 
 use crate::limits::decision::{Decision, Fault, Reply, worse};
 use crate::routing::dispatcher::Dispatcher;
+use crate::routing::distribute::DestinationAnswer;
 use crate::routing::forward::reply_to;
 use crate::routing::handover::{self, Handover};
 use crate::routing::publisher::charge_routed;
@@ -120,6 +121,33 @@ impl<T> Proposal<T> {
         if let Some((_, known)) = self.acks.parts.last_mut() {
             *known = keeper;
         }
+    }
+}
+
+impl<T: Copy + Send + 'static> Proposal<T> {
+    /// Proposes the commands, and passes the shard's answer to `answer`.
+    pub(crate) fn send(
+        self,
+        dispatcher: &Arc<Dispatcher>,
+        role: RoundRole,
+        answer: impl FnOnce(DestinationAnswer<T>) + Send + 'static,
+    ) {
+        let shard = self.shard;
+        let mut acks = self.acks;
+        let later = Arc::clone(dispatcher);
+        let done = Box::new(move |result: Result<Vec<ShardResponse>, ProposeError>| {
+            let untaken = Some(acks.untaken(shard, result.as_deref().unwrap_or_default()));
+            let tickets = std::mem::take(&mut acks.tickets);
+            acks.settle(&later, result, move |reply| {
+                answer(DestinationAnswer {
+                    tickets,
+                    reply,
+                    untaken,
+                });
+            });
+        });
+        let shards = dispatcher.cluster.shards();
+        shards.propose_batch_as(shard, self.commands, role, done);
     }
 }
 

@@ -7,8 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use cluster::proto::{ShardResponse, Size};
-use cluster::{ProposeError, ShardId};
+use cluster::proto::Size;
 use config::DenyAction;
 use mqtt_codec::PacketId;
 use mqtt_session::ProtocolError;
@@ -24,9 +23,8 @@ use crate::limits::decision::{Decision, Fault, NotStored, Reply, worse};
 use crate::limits::refusal::Limited;
 use crate::node::CONTROL_CHARACTERS;
 use crate::observe::drops::Loss;
-use crate::routing::dispatcher::Dispatcher;
-use crate::routing::mailbox::{Event, Mailbox};
-use crate::routing::proposal::AckTracker;
+use crate::routing::distribute::DestinationAnswer;
+use crate::routing::mailbox::Event;
 use crate::routing::publisher::Outgoing;
 use crate::routing::publisher::charge_routed;
 use crate::routing::untaken::{Fate, Forwarded, Untaken, Uptake, settle};
@@ -75,6 +73,10 @@ impl Publishing {
         }
         self.work.congested = false;
         let began = Instant::now();
+        let to_mailbox = || {
+            let mailbox = Arc::clone(&handle.mailbox);
+            move |answer: DestinationAnswer<PacketId>| mailbox.answer(Event::Committed(answer, began))
+        };
         for proposal in proposals {
             self.work.batches_under_way += 1;
             self.work.congested |= handle.shards().is_congested(proposal.shard);
@@ -86,35 +88,12 @@ impl Publishing {
                     .room()
                     .verdict()
                     .has_full_queue(proposal.shard);
-            let mailbox = Arc::clone(&handle.mailbox);
-            let dispatcher = Arc::clone(&handle.node.dispatcher);
-            let (shard, acks) = (proposal.shard, proposal.acks);
-            let done = move |result: Result<Vec<ShardResponse>, ProposeError>| {
-                answer(&dispatcher, mailbox, shard, acks, result, began);
-            };
-            handle.shards().propose_batch_as(
-                proposal.shard,
-                proposal.commands,
-                self.patience.role(),
-                Box::new(done),
-            );
+            proposal.send(&handle.node.dispatcher, self.patience.role(), to_mailbox());
         }
         for batch in forwards {
             self.work.congested |= batch.congested;
             self.work.batches_under_way += u32::from(!batch.tickets.is_empty());
-            let mailbox = Arc::clone(&handle.mailbox);
-            batch.send(
-                &handle.node.dispatcher,
-                publisher.lane(),
-                move |packet_ids, reply| {
-                    mailbox.answer(Event::Committed {
-                        packet_ids,
-                        reply,
-                        untaken: None,
-                        began,
-                    });
-                },
-            );
+            batch.send(&handle.node.dispatcher, publisher.lane(), to_mailbox());
         }
     }
 
@@ -122,9 +101,7 @@ impl Publishing {
     pub(crate) fn batch_answered(
         &mut self,
         client: &mut Client,
-        packet_ids: &[PacketId],
-        reply: Reply,
-        mut untaken: Option<Untaken<PacketId>>,
+        mut answer: DestinationAnswer<PacketId>,
         began: Instant,
     ) -> Result<(), End> {
         self.work.batches_under_way -= 1;
@@ -134,15 +111,15 @@ impl Publishing {
         self.patience
             .note_answer(client.steady, client.session.unacknowledged());
         // The first publish of a batch stands for all of them.
-        let Some(first) = packet_ids.first() else {
+        let Some(first) = answer.tickets.first() else {
             return Ok(());
         };
         let exactly_once = client.session.is_qos_2(*first);
         client.node.metrics.ack_duration[usize::from(exactly_once)].record(began.elapsed());
         let mut open = Untaken::new();
         let mut outcome = Ok(());
-        for packet_id in packet_ids {
-            let Some((reply, fate)) = self.record(*packet_id, reply, untaken.as_mut()) else {
+        for packet_id in &answer.tickets {
+            let Some((reply, fate)) = self.record(*packet_id, answer.reply, answer.untaken.as_mut()) else {
                 continue;
             };
             match fate.result() {
@@ -193,12 +170,12 @@ impl Publishing {
         // The number of tasks is bounded by the client's unacknowledged messages.
         tokio::spawn(async move {
             let (settled, reply) = settle(&dispatcher, open, role).await;
-            mailbox.answer(Event::Committed {
-                packet_ids: settled.iter().map(|(packet_id, _)| *packet_id).collect(),
+            let answer = DestinationAnswer {
+                tickets: settled.iter().map(|(packet_id, _)| *packet_id).collect(),
                 reply,
                 untaken: Some(settled),
-                began,
-            });
+            };
+            mailbox.answer(Event::Committed(answer, began));
         });
     }
 
@@ -248,11 +225,13 @@ impl Publishing {
         let command = inbound_command(handle, publication, packet_id);
         self.work.batches_under_way += 1;
         let began = Instant::now();
-        handle.propose(command, self.patience.role(), move |_| Event::Committed {
-            packet_ids: SmallVec::from_iter([packet_id]),
+        let answer = DestinationAnswer {
+            tickets: SmallVec::from_iter([packet_id]),
             reply: Ok(Decision::Taken),
             untaken: Some(Untaken::new()),
-            began,
+        };
+        handle.propose(command, self.patience.role(), move |_| {
+            Event::Committed(answer, began)
         });
     }
 
@@ -416,25 +395,4 @@ pub(super) fn acknowledge(client: &mut Client, packet_id: Option<PacketId>, deci
             .session
             .publish_done(packet_id, decision.code(), &mut client.out);
     }
-}
-
-/// Passes a shard's answer on to the connection.
-fn answer(
-    dispatcher: &Arc<Dispatcher>,
-    mailbox: Arc<Mailbox>,
-    shard: ShardId,
-    mut acks: AckTracker<PacketId>,
-    result: Result<Vec<ShardResponse>, ProposeError>,
-    began: Instant,
-) {
-    let untaken = Some(acks.untaken(shard, result.as_deref().unwrap_or_default()));
-    let packet_ids = std::mem::take(&mut acks.tickets);
-    acks.settle(dispatcher, result, move |reply| {
-        mailbox.answer(Event::Committed {
-            packet_ids,
-            reply,
-            untaken,
-            began,
-        });
-    });
 }
