@@ -4,12 +4,10 @@
 use std::sync::Arc;
 
 use crate::limits::overload::Level;
-use crate::limits::rate_limiter::RateLimiter;
+use crate::limits::rate_limiter::{RateLimiter, Rates};
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 
-/// Burst that the configured limits allow: what the rate permits in one second.
-const BURST_US: u64 = 1_000_000;
 /// Burst that the limit for short memory allows: what its rate permits in 0.1 seconds.
 const OVERLOAD_BURST_US: u64 = 100_000;
 /// Longest pause that one message can cause while memory is short. By then, there may be enough
@@ -19,8 +17,7 @@ const OVERLOAD_WAIT_US: u64 = 5_000_000;
 /// Rate limits for what a client publishes.
 #[derive(Debug)]
 pub(super) struct Throttle {
-    messages: RateLimiter,
-    bytes: RateLimiter,
+    pub(super) rates: Rates,
     /// Additional limit on bytes while memory is short.
     overload: RateLimiter,
     /// The node's memory pressure when the last message was charged.
@@ -41,30 +38,12 @@ impl Throttle {
     /// `messages` and `bytes` are limits per second; 0 means no limit.
     pub(super) fn new(messages: f64, bytes: f64, tenant: Option<Arc<Tenant>>) -> Self {
         Self {
-            messages: RateLimiter::new(messages, BURST_US),
-            bytes: RateLimiter::new(bytes, BURST_US),
+            rates: Rates::new(messages, bytes),
             overload: RateLimiter::new(0.0, OVERLOAD_BURST_US),
             level: Level::Normal,
             tenant_allowed_at_ms: tenant.as_ref().map_or(0, |tenant| tenant.allowed_at_ms()),
             tenant,
         }
-    }
-
-    /// State of the limiters for messages and bytes. It is carried over to the client's next
-    /// connection, so that reconnecting does not reset the limits.
-    pub(super) fn debt(&self) -> [u64; 2] {
-        [self.messages.paid_at_us(), self.bytes.paid_at_us()]
-    }
-
-    pub(super) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
-        self.messages.restore_debt(messages);
-        self.bytes.restore_debt(bytes);
-    }
-
-    /// Changes the limits. A pause because of a limit that changes ends at once.
-    pub(super) fn change(&mut self, messages: f64, bytes: f64, now_ms: u64) {
-        self.messages.change(messages, now_ms * 1000);
-        self.bytes.change(bytes, now_ms * 1000);
     }
 
     /// Follows a change of the tenant's rate limit. A pause may get shorter, but not longer.
@@ -78,21 +57,20 @@ impl Throttle {
     /// there is no pause, or it began earlier.
     #[inline]
     pub(super) fn charge(&mut self, bytes: usize, now_ms: u64, level: Level) -> Option<Limited> {
-        let is_unlimited = self.messages.is_unlimited() && self.bytes.is_unlimited() && self.tenant.is_none();
+        let is_unlimited =
+            self.rates.messages.is_unlimited() && self.rates.bytes.is_unlimited() && self.tenant.is_none();
         if is_unlimited && level == Level::Normal && self.level == level {
             return None;
         }
         let was_paused = self.waits_until(now_ms).is_some();
-        let now_us = now_ms * 1000;
-        self.messages.charge(1, now_us);
-        self.bytes.charge(bytes as u64, now_us);
-        self.charge_memory(bytes, now_us, level);
+        self.rates.charge(bytes, now_ms);
+        self.charge_memory(bytes, now_ms * 1000, level);
         if let Some(tenant) = &self.tenant {
             self.tenant_allowed_at_ms = tenant.charge(bytes, now_ms);
         }
         let latest = [
-            (self.messages.allowed_at_ms(), Limited::Messages),
-            (self.bytes.allowed_at_ms(), Limited::Bytes),
+            (self.rates.messages.allowed_at_ms(), Limited::Messages),
+            (self.rates.bytes.allowed_at_ms(), Limited::Bytes),
             (self.overload.allowed_at_ms(), Limited::Overload),
             (self.tenant_allowed_at_ms, Limited::Tenant),
         ];
@@ -123,8 +101,7 @@ impl Throttle {
 
     /// Time at which reading continues, in milliseconds, or `None` if it is not paused.
     pub(super) fn waits_until(&self, now_ms: u64) -> Option<u64> {
-        let limiters = [&self.messages, &self.bytes, &self.overload];
-        let own_ms = limiters.into_iter().map(RateLimiter::allowed_at_ms).max()?;
+        let own_ms = self.rates.allowed_at_ms().max(self.overload.allowed_at_ms());
         let allowed_at_ms = own_ms.max(self.tenant_allowed_at_ms);
         (allowed_at_ms > now_ms).then_some(allowed_at_ms)
     }
@@ -133,40 +110,21 @@ impl Throttle {
 /// Rate limits for the messages that one client is sent.
 #[derive(Debug)]
 pub(super) struct DeliveryLimiter {
-    messages: RateLimiter,
-    bytes: RateLimiter,
+    pub(super) rates: Rates,
 }
 
 impl DeliveryLimiter {
     /// `messages` and `bytes` are limits per second; 0 means no limit. Returns `None` if there is
     /// neither.
     pub(super) fn new(messages: f64, bytes: f64) -> Option<Box<Self>> {
-        (messages > 0.0 || bytes > 0.0).then(|| {
-            Box::new(Self {
-                messages: RateLimiter::new(messages, BURST_US),
-                bytes: RateLimiter::new(bytes, BURST_US),
-            })
-        })
-    }
-
-    /// State of the limiters for messages and bytes. It is carried over to the client's next
-    /// connection, so that reconnecting does not reset the limits.
-    pub(super) fn debt(&self) -> [u64; 2] {
-        [self.messages.paid_at_us(), self.bytes.paid_at_us()]
-    }
-
-    pub(super) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
-        self.messages.restore_debt(messages);
-        self.bytes.restore_debt(bytes);
+        let rates = Rates::new(messages, bytes);
+        (messages > 0.0 || bytes > 0.0).then(|| Box::new(Self { rates }))
     }
 
     /// Changes the limits. A pause because of a limit that changes ends at once.
     pub(super) fn change(limiter: &mut Option<Box<Self>>, messages: f64, bytes: f64, now_ms: u64) {
         match limiter {
-            Some(limiter) if messages > 0.0 || bytes > 0.0 => {
-                limiter.messages.change(messages, now_ms * 1000);
-                limiter.bytes.change(bytes, now_ms * 1000);
-            }
+            Some(limiter) if messages > 0.0 || bytes > 0.0 => limiter.rates.change(messages, bytes, now_ms),
             _ => *limiter = Self::new(messages, bytes),
         }
     }
@@ -175,9 +133,8 @@ impl DeliveryLimiter {
     /// is no pause, or it began earlier.
     pub(super) fn charge(&mut self, bytes: usize, now_ms: u64) -> Option<Limited> {
         let was_paused = self.waits_until(now_ms).is_some();
-        self.messages.charge(1, now_ms * 1000);
-        self.bytes.charge(bytes as u64, now_ms * 1000);
-        let latest = if self.messages.allowed_at_ms() > self.bytes.allowed_at_ms() {
+        self.rates.charge(bytes, now_ms);
+        let latest = if self.rates.messages.allowed_at_ms() > self.rates.bytes.allowed_at_ms() {
             Limited::DeliveredMessages
         } else {
             Limited::DeliveredBytes
@@ -187,7 +144,7 @@ impl DeliveryLimiter {
 
     /// Time at which the next message may be sent, in milliseconds, unless that is now.
     pub(super) fn waits_until(&self, now_ms: u64) -> Option<u64> {
-        let allowed_at_ms = self.messages.allowed_at_ms().max(self.bytes.allowed_at_ms());
+        let allowed_at_ms = self.rates.allowed_at_ms();
         (allowed_at_ms > now_ms).then_some(allowed_at_ms)
     }
 
@@ -196,7 +153,10 @@ impl DeliveryLimiter {
     pub(super) fn room(&self, now_ms: u64) -> (usize, usize) {
         let units =
             |limiter: &RateLimiter| usize::try_from(limiter.room(now_ms * 1000)).unwrap_or(usize::MAX);
-        (units(&self.messages).max(1), units(&self.bytes).max(1))
+        (
+            units(&self.rates.messages).max(1),
+            units(&self.rates.bytes).max(1),
+        )
     }
 }
 
@@ -280,11 +240,11 @@ mod tests {
     fn changing_a_limit_ends_its_pause_and_setting_the_same_one_does_not() {
         let mut throttle = Throttle::new(0.0, 1_000.0, None);
         throttle.charge(50_000, 5, Level::Normal);
-        throttle.change(0.0, 1_000.0, 5);
+        throttle.rates.change(0.0, 1_000.0, 5);
         assert_eq!(throttle.waits_until(5), Some(49_005));
-        throttle.change(0.0, 100_000.0, 5);
+        throttle.rates.change(0.0, 100_000.0, 5);
         assert_eq!(throttle.waits_until(5), None);
-        throttle.change(100.0, 0.0, 5);
+        throttle.rates.change(100.0, 0.0, 5);
         let by_messages = published_in_10_s(throttle, 10, Level::Normal);
         assert!((1_090..=1_110).contains(&by_messages), "{by_messages}");
     }

@@ -8,11 +8,8 @@ use parking_lot::Mutex;
 use crate::limits::connection_slots::ConnectionSlots;
 use crate::limits::queue_memory::QueueMemory;
 use crate::limits::rate_limit_carryover::RateLimitCarryover;
-use crate::limits::rate_limiter::RateLimiter;
+use crate::limits::rate_limiter::{BURST_US, RateLimiter};
 use crate::limits::tenants::Tenants;
-
-/// Burst of the connection rate limit: the connections of one second may arrive at once.
-const ACCEPTS_BURST_US: u64 = 1_000_000;
 
 pub(crate) struct Quotas {
     /// Memory for messages that wait for connections, and the account that it is a part of.
@@ -34,7 +31,7 @@ impl Quotas {
             rate_limits: RateLimitCarryover::default(),
             accepts: Mutex::new(RateLimiter::new(
                 config.limits.connects_per_second_max.into(),
-                ACCEPTS_BURST_US,
+                BURST_US,
             )),
         }
     }

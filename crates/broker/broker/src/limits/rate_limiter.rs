@@ -45,11 +45,6 @@ impl RateLimiter {
         self.burst_us.max(self.cost_us(1))
     }
 
-    /// Time at which all usage is paid off.
-    pub(crate) fn paid_at_us(&self) -> u64 {
-        self.paid_at_us
-    }
-
     /// Takes over usage from an earlier limiter, which is paid off at `paid_at_us`.
     pub(crate) fn restore_debt(&mut self, paid_at_us: u64) {
         if !self.is_unlimited() {
@@ -90,6 +85,54 @@ impl RateLimiter {
     /// Time in milliseconds from which the next unit is allowed.
     pub(crate) fn allowed_at_ms(&self) -> u64 {
         self.paid_at_us.saturating_sub(self.burst_us()).div_ceil(1000)
+    }
+}
+
+/// Burst that the configured limits allow: what the rate permits in one second.
+pub(crate) const BURST_US: u64 = 1_000_000;
+
+/// The configured limits on messages and on their bytes.
+#[derive(Debug)]
+pub(crate) struct Rates {
+    pub(crate) messages: RateLimiter,
+    pub(crate) bytes: RateLimiter,
+}
+
+impl Rates {
+    /// `messages` and `bytes` are limits per second; 0 means no limit.
+    pub(crate) fn new(messages: f64, bytes: f64) -> Self {
+        Self {
+            messages: RateLimiter::new(messages, BURST_US),
+            bytes: RateLimiter::new(bytes, BURST_US),
+        }
+    }
+
+    /// Changes the limits. A pause because of a limit that changes ends at once.
+    pub(crate) fn change(&mut self, messages: f64, bytes: f64, now_ms: u64) {
+        self.messages.change(messages, now_ms * 1000);
+        self.bytes.change(bytes, now_ms * 1000);
+    }
+
+    /// Records one message of this size.
+    pub(crate) fn charge(&mut self, bytes: usize, now_ms: u64) {
+        self.messages.charge(1, now_ms * 1000);
+        self.bytes.charge(bytes as u64, now_ms * 1000);
+    }
+
+    /// Time in milliseconds from which the next message is allowed.
+    pub(crate) fn allowed_at_ms(&self) -> u64 {
+        self.messages.allowed_at_ms().max(self.bytes.allowed_at_ms())
+    }
+
+    /// The times at which all usage is paid off. They are carried over to the client's next
+    /// connection, so that reconnecting does not reset the limits.
+    pub(crate) fn debt(&self) -> [u64; 2] {
+        [self.messages.paid_at_us, self.bytes.paid_at_us]
+    }
+
+    pub(crate) fn restore_debt(&mut self, [messages, bytes]: [u64; 2]) {
+        self.messages.restore_debt(messages);
+        self.bytes.restore_debt(bytes);
     }
 }
 

@@ -21,12 +21,10 @@ use mqtt_topic::{SubscriptionFilter, TopicName, TopicSpace};
 use parking_lot::Mutex;
 
 use crate::limits::owner::Owner;
-use crate::limits::rate_limiter::RateLimiter;
+use crate::limits::rate_limiter::{BURST_US, Rates};
 use crate::limits::refusal::Limited;
 use crate::limits::tenant_counts::{TenantCount, TenantCounts};
 
-/// Burst of a tenant's publish rate limits: the volume of one second may arrive at once.
-const BURST_US: u64 = 1_000_000;
 /// Once this many tenants are known, those without clients are removed.
 const SWEEP_FROM: usize = 1024;
 /// Maximum length of a response topic in MQTT.
@@ -41,7 +39,7 @@ pub(crate) struct Tenant {
     /// Quotas of this tenant: its own where it has any, and the common ones otherwise.
     quotas: ArcSwap<config::Tenants>,
     /// The publish rate limit that the tenant's clients on this node share.
-    rate: Mutex<Rate>,
+    rate: Mutex<Rates>,
     /// Subscriptions of the tenant's clients that are connected to this node.
     subscriptions: AtomicU64,
     /// Sessions requested by this node whose creation is not confirmed yet.
@@ -67,18 +65,6 @@ impl Drop for CountedSubscription {
     }
 }
 
-#[derive(Debug)]
-struct Rate {
-    messages: RateLimiter,
-    bytes: RateLimiter,
-}
-
-impl Rate {
-    fn allowed_at_ms(&self) -> u64 {
-        self.messages.allowed_at_ms().max(self.bytes.allowed_at_ms())
-    }
-}
-
 /// Limits on the length and levels of a topic.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TopicBounds {
@@ -101,10 +87,10 @@ impl TopicBounds {
 
 impl Tenant {
     fn new(space: TopicSpace, quotas: config::Tenants) -> Self {
-        let rate = Rate {
-            messages: RateLimiter::new(quotas.publish_messages_per_second_max.into(), BURST_US),
-            bytes: RateLimiter::new(quotas.publish_bytes_per_second_max.get() as f64, BURST_US),
-        };
+        let rate = Rates::new(
+            quotas.publish_messages_per_second_max.into(),
+            quotas.publish_bytes_per_second_max.get() as f64,
+        );
         Self {
             space,
             quotas: ArcSwap::from_pointee(quotas),
@@ -126,9 +112,7 @@ impl Tenant {
     fn set_quotas(&self, quotas: config::Tenants, now_ms: u64) {
         let mut rate = self.rate.lock();
         let messages = quotas.publish_messages_per_second_max.into();
-        rate.messages.change(messages, now_ms * 1000);
-        rate.bytes
-            .change(quotas.publish_bytes_per_second_max.get() as f64, now_ms * 1000);
+        rate.change(messages, quotas.publish_bytes_per_second_max.get() as f64, now_ms);
         self.quotas.store(Arc::new(quotas));
     }
 
@@ -169,8 +153,7 @@ impl Tenant {
     /// client waits until then. Clients thus take turns, and none is woken before it may continue.
     pub(crate) fn charge(&self, bytes: usize, now_ms: u64) -> u64 {
         let mut rate = self.rate.lock();
-        rate.messages.charge(1, now_ms * 1000);
-        rate.bytes.charge(bytes as u64, now_ms * 1000);
+        rate.charge(bytes, now_ms);
         rate.allowed_at_ms()
     }
 

@@ -110,7 +110,7 @@ impl Delivering {
         let (messages, bytes) = deliver_rates(client);
         let mut limiter = DeliveryLimiter::new(messages, bytes);
         if let Some(limiter) = &mut limiter {
-            limiter.restore_debt(debt);
+            limiter.rates.restore_debt(debt);
         }
         Self {
             limiter,
@@ -132,10 +132,8 @@ impl Delivering {
     }
 
     pub(super) fn debt(&self) -> [u64; 2] {
-        self.limiter
-            .as_ref()
-            .map(|limiter| limiter.debt())
-            .unwrap_or_default()
+        let limiter = self.limiter.as_deref();
+        limiter.map_or([0; 2], |limiter| limiter.rates.debt())
     }
 
     pub(super) fn reload_limits(&mut self, client: &Client) {

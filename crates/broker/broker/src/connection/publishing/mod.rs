@@ -151,7 +151,7 @@ impl Publishing {
         let is_limited = messages > 0.0 || bytes > 0.0 || tenant.is_some();
         let throttle = is_limited.then(|| {
             let mut throttle = Throttle::new(messages, bytes, tenant);
-            throttle.restore_debt(debt);
+            throttle.rates.restore_debt(debt);
             Box::new(throttle)
         });
         Self {
@@ -164,14 +164,15 @@ impl Publishing {
     }
 
     pub(super) fn debt(&self) -> [u64; 2] {
-        self.throttle.as_deref().map_or([0; 2], Throttle::debt)
+        let throttle = self.throttle.as_deref();
+        throttle.map_or([0; 2], |throttle| throttle.rates.debt())
     }
 
     pub(super) fn reload_limits(&mut self, client: &Client) {
         let (messages, bytes) = publish_rates(client);
         let tenant = rate_limited_tenant(client);
         if let Some(throttle) = self.throttle(messages > 0.0 || bytes > 0.0 || tenant.is_some()) {
-            throttle.change(messages, bytes, client.steady);
+            throttle.rates.change(messages, bytes, client.steady);
             throttle.set_tenant(tenant);
         }
     }
