@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use cluster::RoundRole;
+use metrics::gauge;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
 use tokio::time::MissedTickBehavior;
@@ -149,39 +150,36 @@ pub(crate) async fn gauges(node: Arc<Node>) {
             () = node.stopping.cancelled() => return,
         }
         let totals = node.cluster.shards().totals();
-        let metrics = &node.metrics;
         let disconnected = totals.sessions.saturating_sub(totals.connected);
-        metrics.sessions_connected.set(totals.connected as f64);
-        metrics.sessions_disconnected.set(disconnected as f64);
-        metrics.subscriptions.set(totals.subscriptions as f64);
-        metrics.topic_filters.set(node.dispatcher.router.filters() as f64);
-        metrics.shared_groups.set(node.dispatcher.router.groups() as f64);
-        metrics.retained_messages.set(totals.retained_messages as f64);
-        metrics.retained_bytes.set(totals.retained_bytes as f64);
-        metrics.timers.set(totals.timers as f64);
-        metrics.pending_receipts.set(totals.pending_receipts as f64);
-        metrics.queued_messages.set(totals.queued_messages as f64);
-        metrics.queued_bytes.set(totals.queued_bytes as f64);
+        gauge!("flotilla_sessions", "state" => "connected").set(totals.connected as f64);
+        gauge!("flotilla_sessions", "state" => "disconnected").set(disconnected as f64);
+        gauge!("flotilla_subscriptions").set(totals.subscriptions as f64);
+        gauge!("flotilla_topic_filters").set(node.dispatcher.router.filters() as f64);
+        gauge!("flotilla_shared_subscription_groups").set(node.dispatcher.router.groups() as f64);
+        gauge!("flotilla_retained_messages").set(totals.retained_messages as f64);
+        gauge!("flotilla_retained_bytes").set(totals.retained_bytes as f64);
+        gauge!("flotilla_timers").set(totals.timers as f64);
+        gauge!("flotilla_receipts_pending").set(totals.pending_receipts as f64);
+        gauge!("flotilla_queued_messages").set(totals.queued_messages as f64);
+        gauge!("flotilla_queued_bytes").set(totals.queued_bytes as f64);
         let near = node.cluster.shards().queues_near_limit();
-        metrics.queues_near_limit.set(near as f64);
+        gauge!("flotilla_queues_near_limit").set(near as f64);
         let now_s = node.steady_ms() / 1000;
         let deliveries = node.registry.check_deliveries(now_s as u32, |client| {
             let session = node.cluster.sessions().session_info(client);
             session.map_or(0, |session| session.queued_bytes)
         });
-        metrics.inflight_messages.set(deliveries.in_flight as f64);
-        metrics.subscribers_stalled.set(deliveries.stalled as f64);
+        gauge!("flotilla_inflight_messages").set(deliveries.in_flight as f64);
+        gauge!("flotilla_subscribers_stalled").set(deliveries.stalled as f64);
         *node.stalled_clients.lock() = deliveries.first_stalled.iter().map(ToString::to_string).collect();
         let locked_out = node.logins.locked_out(node.registry.len(), now_s);
-        metrics.clients_locked_out.set(locked_out as f64);
+        gauge!("flotilla_clients_locked_out").set(locked_out as f64);
         let wall_s = certificates::now_s();
         let ending = &node.audit.ending_certificates;
         if wall_s.abs_diff(certificates_checked_s) >= CERTIFICATES_INTERVAL_S {
             certificates_checked_s = wall_s;
             node.registry.note_certificates(ending, wall_s);
         }
-        metrics
-            .client_certificates_expiring
-            .set(ending.count(wall_s) as f64);
+        gauge!("flotilla_client_certificates_expiring").set(ending.count(wall_s) as f64);
     }
 }
