@@ -368,21 +368,24 @@ impl Broker {
 fn spawn_background_tasks(node: &Arc<Node>, outboxes: Arc<OutboxSignal>) -> JoinSet<()> {
     let dispatcher = Arc::clone(&node.dispatcher);
     let registry = Arc::clone(&node.registry);
-    let upkeep = node
-        .stopping
-        .clone()
-        .run_until_cancelled_owned(node.authenticator.upkeep());
-    JoinSet::from_iter([
+    // These watch for the stop themselves.
+    let mut tasks = JoinSet::from_iter([
         outbox::run(Arc::clone(node), outboxes).boxed(),
         retained_order::run(dispatcher, registry, node.stopping.clone()).boxed(),
-        access_changes::run(Arc::clone(node)).boxed(),
         drain::run(Arc::clone(node)).boxed(),
+    ]);
+    // These are cancelled.
+    for task in [
+        access_changes::run(Arc::clone(node)).boxed(),
         groups::run(Arc::clone(node)).boxed(),
         sys_topics::run(Arc::clone(node)).boxed(),
         sys_topics::gauges(Arc::clone(node)).boxed(),
         overload::run(Arc::clone(node)).boxed(),
-        upkeep.map(drop).boxed(),
-    ])
+        node.authenticator.upkeep(),
+    ] {
+        tasks.spawn(node.stopping.clone().run_until_cancelled_owned(task).map(drop));
+    }
+    tasks
 }
 
 /// Opens the replicated state and builds the node. An observer passes the cluster's events on to

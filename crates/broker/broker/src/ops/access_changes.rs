@@ -14,25 +14,22 @@ const SEARCHED_PER_PAUSE: usize = 10_000;
 const PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) async fn run(node: Arc<Node>) {
-    let waking = async {
-        let mut generation = 0;
-        loop {
-            node.cluster.access_changed().await;
-            let users = std::mem::take(&mut *node.registry.changed_users.lock());
-            let earlier = std::mem::replace(&mut generation, node.cluster.access_generation());
-            // Without access rules, the registry does not know the user of each connection.
-            let concerned = node.registry.select(|facts| match &facts.principal {
-                Some(principal) if earlier == generation => {
-                    principal.user.as_ref().is_some_and(|user| users.contains(user))
-                }
-                _ => true,
-            });
-            for mailboxes in concerned.chunks(WOKEN_PER_BATCH) {
-                mailboxes.iter().for_each(|mailbox| mailbox.wake());
-                tokio::time::sleep(PAUSE).await;
+    let mut generation = 0;
+    loop {
+        node.cluster.access_changed().await;
+        let users = std::mem::take(&mut *node.registry.changed_users.lock());
+        let earlier = std::mem::replace(&mut generation, node.cluster.access_generation());
+        // Without access rules, the registry does not know the user of each connection.
+        let concerned = node.registry.select(|facts| match &facts.principal {
+            Some(principal) if earlier == generation => {
+                principal.user.as_ref().is_some_and(|user| users.contains(user))
             }
-            tokio::time::sleep(PAUSE * (node.registry.len() / SEARCHED_PER_PAUSE) as u32).await;
+            _ => true,
+        });
+        for mailboxes in concerned.chunks(WOKEN_PER_BATCH) {
+            mailboxes.iter().for_each(|mailbox| mailbox.wake());
+            tokio::time::sleep(PAUSE).await;
         }
-    };
-    node.stopping.run_until_cancelled(waking).await;
+        tokio::time::sleep(PAUSE * (node.registry.len() / SEARCHED_PER_PAUSE) as u32).await;
+    }
 }

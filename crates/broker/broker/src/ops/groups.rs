@@ -43,27 +43,24 @@ pub(crate) fn policy(node: &Node) -> StreamPolicy {
 }
 
 pub(crate) async fn run(node: Arc<Node>) {
-    let rounds = async {
-        let mut abandoned = Abandoned::new();
-        let mut next_warning = Instant::now();
-        loop {
-            sleep_until(cluster::next_tick(INTERVAL)).await;
-            let streams = node.cluster.streams();
-            if !streams.are_managed_here() {
-                abandoned.clear();
-                continue;
-            }
-            let lacking = without_backlog(&node);
-            if Instant::now() >= next_warning && warn_of_limits(&lacking) {
-                next_warning = Instant::now() + WARNING_INTERVAL;
-            }
-            let opened = open(&node, &lacking).await;
-            if let Err(error) = opened.and(close(&node, &mut abandoned).await) {
-                debug!(%error, "changing the backlog of a group failed: trying again");
-            }
+    let mut abandoned = Abandoned::new();
+    let mut next_warning = Instant::now();
+    loop {
+        sleep_until(cluster::next_tick(INTERVAL)).await;
+        let streams = node.cluster.streams();
+        if !streams.are_managed_here() {
+            abandoned.clear();
+            continue;
         }
-    };
-    node.stopping.run_until_cancelled(rounds).await;
+        let lacking = without_backlog(&node);
+        if Instant::now() >= next_warning && warn_of_limits(&lacking) {
+            next_warning = Instant::now() + WARNING_INTERVAL;
+        }
+        let opened = open(&node, &lacking).await;
+        if let Err(error) = opened.and(close(&node, &mut abandoned).await) {
+            debug!(%error, "changing the backlog of a group failed: trying again");
+        }
+    }
 }
 
 /// The groups that should have a backlog and have none, each with the limit that prevents it.

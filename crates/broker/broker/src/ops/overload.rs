@@ -27,10 +27,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut due = Instant::now();
     let mut last_held = None;
     loop {
-        tokio::select! {
-            () = sleep_until(due) => {}
-            () = node.stopping.cancelled() => return,
-        }
+        sleep_until(due).await;
         let held = known_usage(&node);
         let account = match node.live().memory_max.get() {
             budget @ 1.. if cluster::is_simulated() => Some(estimated_account(&node, &held, budget)),

@@ -33,10 +33,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut last_update = started;
     let mut publisher: Publisher<usize> = Publisher::new("".into());
     loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = node.stopping.cancelled() => return,
-        }
+        ticks.tick().await;
         let now = Instant::now();
         let traffic = node.metrics.traffic.sums();
         loads.add(now - last_update, sums(&node, &traffic));
@@ -145,10 +142,7 @@ pub(crate) async fn gauges(node: Arc<Node>) {
     const CERTIFICATES_INTERVAL_S: u64 = 600;
     let mut certificates_checked_s = 0;
     loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = node.stopping.cancelled() => return,
-        }
+        ticks.tick().await;
         let totals = node.cluster.shards().totals();
         let disconnected = totals.sessions.saturating_sub(totals.connected);
         gauge!("flotilla_sessions", "state" => "connected").set(totals.connected as f64);
