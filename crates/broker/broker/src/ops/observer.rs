@@ -75,6 +75,17 @@ pub(crate) struct NodeObserver {
     pub(crate) node: Arc<OnceLock<Weak<Node>>>,
 }
 
+impl NodeObserver {
+    fn node(&self) -> Option<Arc<Node>> {
+        self.node.get()?.upgrade()
+    }
+
+    /// What `read` finds in the node, or the default while there is no node.
+    fn read<T: Default>(&self, read: impl FnOnce(&Arc<Node>) -> T) -> T {
+        self.node().as_ref().map(read).unwrap_or_default()
+    }
+}
+
 impl Observer for NodeObserver {
     fn receipt_id(&self, message: &proto::Publication) -> Option<String> {
         id_of(&from_stored(message)?.publication)
@@ -117,7 +128,7 @@ impl Observer for NodeObserver {
         };
         let is_planned = ended.ending.reason() != proto::DisconnectReason::NodeDown;
         // The connection has noted its planned end itself, with more details.
-        if let Some(node) = self.node.get().and_then(Weak::upgrade)
+        if let Some(node) = self.node()
             && !(is_planned && ended.node == node.cluster.node_id())
         {
             node.note_end(client, ended);
@@ -153,14 +164,14 @@ impl Observer for NodeObserver {
     }
 
     fn forwarded(&self, from: NodeId, messages: Vec<proto::ForwardMessage>) {
-        match self.node.get().and_then(Weak::upgrade) {
+        match self.node() {
             Some(node) => incoming::receive(&node.dispatcher, from, messages),
             None => self.metrics.no_subscribers.increment(messages.len() as u64),
         }
     }
 
     fn publish_retained(&self, messages: Vec<proto::RetainedMessage>, answer: RetainedDone) {
-        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+        if let Some(node) = self.node() {
             retained_order::publish_for_peer(Arc::clone(&node.dispatcher), messages, answer);
         }
     }
@@ -183,7 +194,7 @@ impl Observer for NodeObserver {
     }
 
     fn shares_left_behind(&self, shard: ShardId, down: NodeId) -> Vec<String> {
-        match self.node.get().and_then(Weak::upgrade) {
+        match self.node() {
             Some(node) if node.config.mqtt.shared_prefer_connected => {
                 self.router
                     .shares_left_behind(shard, down, node.cluster.node_id())
@@ -193,23 +204,19 @@ impl Observer for NodeObserver {
     }
 
     fn queue_policy(&self) -> QueuePolicy {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| node.queue_policy())
+        self.read(|node| node.queue_policy())
     }
 
     fn stream_policy(&self) -> StreamPolicy {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| groups::policy(&node))
+        self.read(|node| groups::policy(node))
     }
 
     fn stored_limits(&self) -> cluster::StoredLimits {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| node.stored_limits())
+        self.read(|node| node.stored_limits())
     }
 
     fn tenant_quota(&self, tenant: &str) -> proto::Amount {
-        let node = self.node.get().and_then(Weak::upgrade);
-        let quotas = node.map_or_else(Default::default, |node| node.tenants().config().of(tenant));
+        let quotas = self.read(|node| node.tenants().config().of(tenant));
         proto::Amount {
             count: quotas.sessions_max.into(),
             bytes: quotas.stored_bytes_max.get(),
@@ -217,8 +224,7 @@ impl Observer for NodeObserver {
     }
 
     fn session_expiry_max_ms(&self) -> Option<u64> {
-        let node = self.node.get().and_then(Weak::upgrade)?;
-        let limit = node.live().limits.session_expiry_max?;
+        let limit = self.read(|node| node.live().limits.session_expiry_max)?;
         Some(limit.get().as_secs() * 1000)
     }
 
@@ -241,30 +247,24 @@ impl Observer for NodeObserver {
     }
 
     fn leaving(&self) -> bool {
-        let node = self.node.get().and_then(Weak::upgrade);
+        let node = self.node();
         node.is_none_or(|node| node.drain.to_leave(node.config.drain.connections_per_second))
     }
 
     fn numbers(&self) -> proto::NodeNumbers {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| operator::numbers(&node))
+        self.read(|node| operator::numbers(node))
     }
 
     fn move_clients(&self, count: u64, per_second: u32) -> bool {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.is_some_and(|node| rebalance::move_some(&node, &self.moves, count as usize, per_second))
+        self.read(|node| rebalance::move_some(node, &self.moves, count as usize, per_second))
     }
 
     fn connection(&self, client: &str) -> proto::ConnectionFacts {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| operator::connection(&node, client))
+        self.read(|node| operator::connection(node, client))
     }
 
     fn answer(&self, question: &proto::inspect::Question) -> proto::Inspected {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map_or_else(Default::default, |node| {
-            questions::answer(&node, &self.expired, question)
-        })
+        self.read(|node| questions::answer(node, &self.expired, question))
     }
 
     fn change_subscription(&self, change: &proto::ChangeSubscription) -> Option<oneshot::Receiver<u32>> {
