@@ -7,7 +7,7 @@ use std::time::Duration;
 use admission::Priority;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use mqtt_codec::{Publication, QoS, Will};
+use mqtt_codec::{QoS, Will};
 use mqtt_topic::{SubscriptionFilter, TopicName};
 use tokio::time::{Instant, sleep_until};
 
@@ -77,28 +77,16 @@ impl OwnWill {
     }
 }
 
-fn question_of(wish: QuestionKind, access: &ClientAccess, origin: &Origin, priority: Priority) -> Question {
+pub(super) fn question_of(
+    wish: QuestionKind,
+    access: &ClientAccess,
+    origin: &Origin,
+    priority: Priority,
+) -> Question {
     Question {
         tenant: access.tenant_key(),
         may_be_superuser: access.login.may_be_superuser,
         ..Question::new(wish, access.login.principal.clone(), origin.peer.port(), priority)
-    }
-}
-
-pub(super) fn question_about_message(
-    access: &ClientAccess,
-    origin: &Origin,
-    publication: &Publication,
-    qos: QoS,
-    retain: bool,
-    priority: Priority,
-) -> Question {
-    Question {
-        topic: publication.topic().as_str().to_owned(),
-        qos: qos as u8,
-        retain,
-        payload: publication.payload(),
-        ..question_of(QuestionKind::Publish, access, origin, priority)
     }
 }
 

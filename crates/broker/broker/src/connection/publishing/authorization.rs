@@ -17,7 +17,7 @@ use super::answers::{acknowledge, fail, refuse};
 use super::{PendingPublish, Publishing, keyed};
 use crate::auth::author;
 use crate::auth::client_access::Denied;
-use crate::auth::question::{Question, TopicAnswer};
+use crate::auth::question::{Question, QuestionKind, TopicAnswer};
 use crate::connection::client::Failure;
 use crate::connection::{Answer, Client, End, Operation, asking};
 use crate::limits::decision::{Decision, Fault};
@@ -128,14 +128,14 @@ fn renew_permission(client: &mut Client, publish: &PendingPublish) {
 }
 
 fn question(client: &Client, publish: &PendingPublish, priority: Priority) -> Question {
-    asking::question_about_message(
-        &client.access,
-        &client.origin,
-        &publish.message.publication,
-        publish.message.qos,
-        publish.message.retain,
-        priority,
-    )
+    let message = &publish.message;
+    Question {
+        topic: message.publication.topic().as_str().to_owned(),
+        qos: message.qos as u8,
+        retain: message.retain,
+        payload: message.publication.payload(),
+        ..asking::question_of(QuestionKind::Publish, &client.access, &client.origin, priority)
+    }
 }
 
 fn denial_to_store(client: &Client, publish: &PendingPublish) -> Option<Verdict> {
