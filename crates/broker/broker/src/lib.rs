@@ -397,7 +397,7 @@ async fn open_node(
     outboxes: &Arc<OutboxSignal>,
     open: Open<'_>,
 ) -> Result<Arc<Node>, BrokerError> {
-    let router = Arc::new(Router::new());
+    let router = Arc::new(Router::default());
     let registry = Arc::new(Registry::default());
     let metrics = Arc::new(Metrics::new());
     let node_cell = Arc::new(OnceLock::new());

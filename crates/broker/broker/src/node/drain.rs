@@ -42,16 +42,9 @@ pub(crate) struct State {
     requests: u64,
 }
 
+#[derive(Default)]
 pub(crate) struct Drain {
     pub(crate) state: watch::Sender<State>,
-}
-
-impl Default for Drain {
-    fn default() -> Self {
-        Self {
-            state: watch::Sender::new(State::default()),
-        }
-    }
 }
 
 impl Drain {

@@ -151,7 +151,7 @@ struct Entry {
 }
 
 /// Subscriptions of this node's connections, and all members of shared subscriptions.
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(crate) struct Router {
     table: RwLock<FilterTree<Entry>>,
     pub(crate) changes: FilterChanges,
@@ -160,14 +160,6 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(crate) fn new() -> Self {
-        Self {
-            table: RwLock::new(FilterTree::new()),
-            changes: FilterChanges::default(),
-            groups: RwLock::default(),
-        }
-    }
-
     /// Finds the destinations of a topic, as far as this node knows them.
     pub(crate) fn route(&self, topic: &str, cluster: &Cluster) -> Route {
         self.route_to(topic, cluster.routes().destinations(topic), cluster)

@@ -26,7 +26,7 @@ fn device(id: u64, qos: QoS) -> Subscriber {
 
 #[test]
 fn subscriptions_are_added_replaced_and_removed_at_any_size() {
-    let router = Router::new();
+    let router = Router::default();
     for count in [1, 2, 3, FLEET] {
         for id in (0..count).rev() {
             assert!(router.subscribe(&filter("t"), device(id, AtLeastOnce)));
@@ -44,7 +44,7 @@ fn subscriptions_are_added_replaced_and_removed_at_any_size() {
 
 #[test]
 fn a_route_lists_only_those_of_a_fleet_that_have_another_subscription() {
-    let router = Router::new();
+    let router = Router::default();
     for id in 0..FLEET {
         router.subscribe(&filter("t"), device(id, AtLeastOnce));
     }
