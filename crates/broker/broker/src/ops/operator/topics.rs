@@ -20,6 +20,7 @@ use crate::routing::message::qos_of;
 
 /// Maximum number of names listed of each kind; all of them are counted.
 const LISTED_MAX: usize = 100;
+const NO_RULES: &str = "no access rules are configured";
 
 /// Destinations of a message.
 #[derive(Clone, Debug)]
@@ -112,12 +113,15 @@ pub struct AccessDecision {
     pub reason: String,
 }
 
-fn without_rules() -> AccessDecision {
-    AccessDecision {
-        is_allowed: true,
-        line: None,
-        is_exact: true,
-        reason: "no access rules are configured".to_owned(),
+impl AccessDecision {
+    /// A decision that depends on no rule.
+    fn exact(is_allowed: bool, reason: &str) -> Self {
+        Self {
+            is_allowed,
+            line: None,
+            is_exact: true,
+            reason: reason.to_owned(),
+        }
     }
 }
 
@@ -148,17 +152,12 @@ impl Operator {
         let node = &self.node;
         let name = TopicName::parse(topic.into()).map_err(|error| error.to_string())?;
         if let Some(reason) = self.ban_of(who).await {
-            return Ok(AccessDecision {
-                is_allowed: false,
-                line: None,
-                is_exact: true,
-                reason,
-            });
+            return Ok(AccessDecision::exact(false, &reason));
         }
         // A connected client may have rules of its own, from the `acl` of its login.
         let is_here = matches!(who, PublisherIdentity::Client(client) if node.registry.get(client).is_some_and(|connected| connected.facts.principal.is_some()));
         if !is_here && !node.authenticator.has_rules() {
-            return Ok(without_rules());
+            return Ok(AccessDecision::exact(true, NO_RULES));
         }
         let unspecified = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let (principal, is_exact, name) = match who {
@@ -166,12 +165,8 @@ impl Operator {
             PublisherIdentity::Client(client) => {
                 let (tenant, client_id, seen) = node.tenants().as_written(client, name);
                 if tenant.is_none() && node.tenants().is_of_a_tenant(client) {
-                    return Ok(AccessDecision {
-                        is_allowed: false,
-                        line: None,
-                        is_exact: true,
-                        reason: "the topic does not belong to the client's tenant".to_owned(),
-                    });
+                    let reason = "the topic does not belong to the client's tenant";
+                    return Ok(AccessDecision::exact(false, reason));
                 }
                 let here = node.registry.get(client);
                 match here.and_then(|connected| connected.facts.principal.clone()) {
@@ -197,7 +192,7 @@ impl Operator {
             );
         }
         let Some(permissions) = node.authenticator.permissions(&principal) else {
-            return Ok(without_rules());
+            return Ok(AccessDecision::exact(true, NO_RULES));
         };
         let verdict = permissions.publish(&name);
         Ok(AccessDecision {
