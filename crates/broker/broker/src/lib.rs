@@ -135,18 +135,6 @@ impl Broker {
         }
     }
 
-    /// Starts a broker with another authenticator than that of the configuration.
-    ///
-    /// # Errors
-    /// As `start`.
-    pub fn start_with(
-        config: Config,
-        authenticator: Arc<dyn Authenticator>,
-    ) -> BoxFuture<'static, Result<Self, BrokerError>> {
-        let clock = Arc::new(SystemClock::default());
-        Self::start_on(config, authenticator, clock, Box::new(Cluster::start))
-    }
-
     /// Starts a broker on a cluster that `open` starts, for example with a simulated network and
     /// clock.
     ///
