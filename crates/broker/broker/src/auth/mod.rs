@@ -29,6 +29,7 @@ use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
 
 use crate::net::Origin;
+use crate::observe::cause::Cause;
 use question::{Question, TopicAnswer};
 
 /// Authentication methods whose data is a token. The names are those of Azure Event Grid.
@@ -155,7 +156,7 @@ pub struct Denial {
     /// Reason code for CONNACK.
     pub reason_code: ReasonCode,
     /// Details for operators, if there are any. The client must not get them.
-    pub cause: Option<DenialCause>,
+    pub cause: Option<Cause>,
     /// Whether the login met a back-off after these same credentials had failed.
     pub is_own_backoff: bool,
 }
@@ -185,15 +186,6 @@ impl Denial {
             _ => false,
         }
     }
-}
-
-/// The explanation of a refused login.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DenialCause {
-    /// A description of the failure.
-    pub reason: String,
-    /// The remedy.
-    pub advice: &'static str,
 }
 
 /// Result of a login.

@@ -3,20 +3,22 @@
 
 use access::http_auth::ResponseError;
 use access::jwt::TokenError;
+use cluster::RefusalKind;
 use mqtt_codec::ReasonCode;
 
 use super::service::ServiceError;
-use crate::auth::{Denial, DenialCause};
+use crate::auth::Denial;
+use crate::observe::cause::Cause;
 
 /// Maximum length of a reason that quotes a part of a token or of a response.
 const REASON_CHARS_MAX: usize = 300;
 
-fn cause(reason: &str, advice: &'static str) -> DenialCause {
+fn cause(reason: &str, advice: &'static str) -> Cause {
     let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
-    DenialCause { reason, advice }
+    Cause::new(RefusalKind::Login, reason, advice)
 }
 
-pub(super) fn token(error: TokenError) -> DenialCause {
+pub(super) fn token(error: TokenError) -> Cause {
     let advice = match error {
         TokenError::Malformed => "send the signed token alone as the password",
         TokenError::Algorithm => "compare the token's `alg` with auth.jwt_algorithms",
@@ -37,12 +39,12 @@ pub(super) fn token(error: TokenError) -> DenialCause {
     cause(&error.to_string(), advice)
 }
 
-pub(super) fn acl(problem: &str) -> DenialCause {
+pub(super) fn acl(problem: &str) -> Cause {
     let advice = "correct the `acl` in the token or in the answer of the authentication service";
     cause(&format!("the client's acl cannot be enforced: {problem}"), advice)
 }
 
-pub(super) fn service_refusal(reason: &str) -> DenialCause {
+pub(super) fn service_refusal(reason: &str) -> Cause {
     let advice = "check the client's credentials, auth.http.url, and the service's answer for this client";
     cause(
         &format!("refused by the answer of the authentication service: {reason}"),

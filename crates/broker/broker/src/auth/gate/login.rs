@@ -23,7 +23,8 @@ use super::policy::Policy;
 use super::sources::Passwords;
 use super::{BackendVerdict, Gate, causes};
 use crate::auth::question::{Question, QuestionKind};
-use crate::auth::{AcceptedLogin, Denial, DenialCause, Judgement, Login, LoginMethod, Secret};
+use crate::auth::{AcceptedLogin, Denial, Judgement, Login, LoginMethod, Secret};
+use crate::observe::cause::Cause;
 
 /// Decision of one authentication method.
 enum Decision {
@@ -31,9 +32,9 @@ enum Decision {
     /// The login has no credentials for this method.
     NotApplicable,
     /// The method does not know the client; another one may.
-    Unknown(Option<DenialCause>),
+    Unknown(Option<Cause>),
     /// The credentials are wrong, whatever other methods would say.
-    Deny(Option<DenialCause>),
+    Deny(Option<Cause>),
 }
 
 impl Decision {

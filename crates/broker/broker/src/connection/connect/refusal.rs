@@ -70,10 +70,7 @@ impl Refusal {
 
 impl<S: Stream> PendingConnection<'_, S> {
     pub(super) fn denied(&mut self, denial: Denial) -> Refusal {
-        self.private_cause = denial
-            .cause
-            .map(|cause| Cause::new(cluster::RefusalKind::Login, cause.reason, cause.advice))
-            .map(Box::new);
+        self.private_cause = denial.cause.map(Box::new);
         let detail = refusal_detail(denial.reason_code);
         if denial.is_own_backoff {
             return Refusal::Answer(
