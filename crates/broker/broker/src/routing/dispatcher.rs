@@ -22,16 +22,6 @@ pub(crate) struct SharePolicy {
     pub(crate) prefer_local: bool,
 }
 
-impl SharePolicy {
-    pub(crate) fn new(mqtt: &Mqtt) -> Self {
-        Self {
-            strategy: mqtt.shared_strategy,
-            prefer_connected: mqtt.shared_prefer_connected,
-            prefer_local: mqtt.shared_prefer_local,
-        }
-    }
-}
-
 pub(crate) struct Dispatcher {
     pub(crate) router: Arc<Router>,
     pub(crate) cluster: Cluster,
@@ -65,7 +55,11 @@ impl Dispatcher {
             cluster,
             metrics,
             overload,
-            share_policy: SharePolicy::new(mqtt),
+            share_policy: SharePolicy {
+                strategy: mqtt.shared_strategy,
+                prefer_connected: mqtt.shared_prefer_connected,
+                prefer_local: mqtt.shared_prefer_local,
+            },
             copy_per_identifier: mqtt.copy_per_subscription_identifier,
             tracked,
             incoming: Incoming::default(),
