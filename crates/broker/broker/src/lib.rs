@@ -290,11 +290,6 @@ impl Broker {
         self.node.cluster.node_id()
     }
 
-    /// The identifier of the cluster that the node belongs to.
-    pub fn cluster_id(&self) -> String {
-        self.node.cluster.cluster_id()
-    }
-
     /// A handle for inspecting the cluster and changing its membership.
     pub fn cluster(&self) -> Cluster {
         self.node.cluster.clone()
@@ -303,11 +298,6 @@ impl Broker {
     /// A handle for inspecting and administering this node.
     pub fn operator(&self) -> operator::Operator {
         self.operator.clone()
-    }
-
-    /// The number of shards that sessions and retained messages are spread over.
-    pub fn shards(&self) -> u16 {
-        self.node.cluster.shards().count()
     }
 
     /// Drains the node, waits a few seconds for the last connections to end, and closes the data

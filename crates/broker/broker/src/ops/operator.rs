@@ -252,11 +252,6 @@ impl Operator {
         self.node.stalled_clients.lock().clone()
     }
 
-    /// Counters of this node.
-    pub fn numbers(&self) -> NodeNumbers {
-        numbers(&self.node)
-    }
-
     /// Disconnects a client from whatever node it is connected to; with `end_session`, its session
     /// is deleted as well.
     ///
