@@ -1,5 +1,5 @@
 //! Has tests ignored that need a missing tool.
 
 fn main() {
-    test_tools::ignore_missing(&["chromium", "oauth2-proxy"]);
+    test_tools::ignore_missing(&["chromium", "mqttjs", "oauth2-proxy", "openssl", "tsc"]);
 }

@@ -1,4 +1,4 @@
-// The lints of the dashboard's scripts, which `cargo xtask lint` runs.
+// The lints of the dashboard's scripts and of the manual's example, which `cargo xtask lint` runs.
 
 // The repository has no `node_modules`, so the rules come from ESLint's own installation.
 const { recommended } = require.main.require('@eslint/js').configs;

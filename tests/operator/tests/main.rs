@@ -8,6 +8,7 @@ mod commands;
 mod configured_streams;
 mod control_characters;
 mod ctl;
+mod customer_app;
 mod dashboard;
 mod devices;
 mod drain;

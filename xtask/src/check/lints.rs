@@ -19,7 +19,8 @@ const TOOL_LINTS: [(&str, &str); 3] = [
     ("cargo-deny", "--locked check bans licenses sources"),
     (
         "eslint",
-        "--config crates/operator/admin/eslint.config.cjs --max-warnings 0 crates/operator/admin/src/dashboard",
+        "--config crates/operator/admin/eslint.config.cjs --max-warnings 0 \
+         crates/operator/admin/src/dashboard docs/guides/customer-app",
     ),
     ("tsc", "--project crates/operator/admin"),
 ];

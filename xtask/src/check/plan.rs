@@ -156,7 +156,8 @@ pub(crate) static FULL: [Part; 16] = [
         repeats: &[Repeat {
             title: "on five nodes",
             tests: &["tests/access::", "tests/operator::"],
-            except: &[],
+            // The guide starts its own broker.
+            except: &["tests/operator::customer_app::"],
             env: &[("FLOTILLA_BROKER_NODES", "5")],
             load: Some(Load::Cluster),
         }],
@@ -228,8 +229,11 @@ pub(crate) static FULL: [Part; 16] = [
     },
     Part {
         name: "browser",
-        tools: "oauth2-proxy chromium",
-        tests: &["tests/operator::dashboard::"],
+        tools: "oauth2-proxy chromium node mqttjs openssl",
+        tests: &[
+            "tests/operator::dashboard::",
+            "tests/operator::customer_app::*_in_a_browser",
+        ],
         ..EMPTY
     },
     Part {
@@ -296,6 +300,7 @@ const LOADS: &[(&str, Load)] = &[
     ("tests/upgrade::data::", Load::Light),
     ("tests/upgrade::", Load::Cluster),
     ("tests/operator::dashboard::", Load::Cluster),
+    ("tests/operator::*_in_a_browser", Load::Cluster),
     ("tests/operator::*_nodes::", Load::Cluster),
     ("tests/operator::drain::", Load::Cluster),
 ];
