@@ -51,6 +51,9 @@ pub struct Publication {
     /// Set on a retained message that an integration has made of another one. Since protocol 10.
     #[prost(message, optional, boxed, tag = "16")]
     pub original: ::core::option::Option<::prost::alloc::boxed::Box<Original>>,
+    /// Set until a QoS 2 message is released, if its user has stored claims. Since protocol 10.
+    #[prost(message, optional, boxed, tag = "17")]
+    pub author: ::core::option::Option<::prost::alloc::boxed::Box<Author>>,
 }
 /// The place of the message or record that an integration has taken in. Time and offset order the
 /// retained values of a topic, however late each was published.

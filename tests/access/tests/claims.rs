@@ -1,7 +1,7 @@
 //! Claims that are stored in the cluster. No test waits after a change: it is in force when
 //! `flotilla ctl` returns.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use harness::{Client, ConnectOptions, LIMIT, Message, wait_for};
 use mqtt_codec::ReasonCode;
 use serde_json::{Value, json};
@@ -185,6 +185,51 @@ async fn wills_and_timers_of_a_removed_value_are_dropped() -> Result<()> {
 }
 
 #[tokio::test]
+async fn timers_end_with_their_claim_or_user_even_if_the_token_had_the_value() -> Result<()> {
+    let world = with_owner(CONFIG)?;
+    for user in ["dora", "ida"] {
+        ctl(&world, &format!("users add {user} --no-password"))?;
+        ctl(&world, &format!("claims add {user} pumps 1"))?;
+    }
+    let mut back_end = back_end(&world).await?;
+    back_end.subscribe("pumps/#", 1).await?;
+    // The timers of one topic fire in order. Eva's is from before her claim was stored.
+    for user in ["anna", "dora", "eva", "ida"] {
+        let mut app = log_in(&world, user, json!(["1"]), ConnectOptions::v5(user)).await?;
+        let timer = Message::new("$delayed/4/pumps/1/timer", user).qos(1);
+        ensure!(!app.publish(timer).await?.is_error());
+    }
+    ctl(&world, "claims unset anna pumps")?;
+    ctl(&world, "users remove dora --force")?;
+    ctl(&world, "users add eva --no-password")?;
+    ctl(&world, "claims add eva pumps 2")?;
+    let payload = back_end.receive().await?.publication.payload();
+    ensure!(payload == "ida", "{payload:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_qos_2_message_is_not_released_after_the_removal_of_its_value() -> Result<()> {
+    let world = with_owner(CONFIG)?;
+    let mut back_end = back_end(&world).await?;
+    back_end.subscribe("pumps/#", 1).await?;
+    let mut app = anna(&world, ConnectOptions::v5("app").persistent()).await?;
+    let mut unreleased = Vec::new();
+    for topic in ["pumps/1/set", "pumps/2/set"] {
+        let packet_id = app.send_publish(Message::new(topic, "x").qos(2)).await?;
+        let packet_id = packet_id.context("a packet id")?;
+        app.expect_pubrec(packet_id).await?;
+        unreleased.push(packet_id);
+    }
+    ctl(&world, "claims remove anna pumps 1")?;
+    for packet_id in unreleased {
+        app.send_pubrel(packet_id).await?;
+        app.expect_pubcomp(packet_id).await?;
+    }
+    expect_topics(&mut back_end, &["pumps/2/set"]).await
+}
+
+#[tokio::test]
 async fn a_new_owner_does_not_replay_the_history_of_the_former_one() -> Result<()> {
     let world = with_owner(CONFIG)?;
     ctl(&world, "streams declare history pumps/#")?;
@@ -239,15 +284,20 @@ async fn long_lists_work_in_the_cluster_and_in_a_token() -> Result<()> {
 }
 
 #[tokio::test]
-async fn backups_and_exports_keep_claims_with_their_dates() -> Result<()> {
+async fn backups_and_exports_keep_claims_with_their_dates_and_the_authors_of_timers() -> Result<()> {
     let old = with_owner(CONFIG)?;
     ctl(&old, "users add dora --no-password")?;
+    let mut app = anna(&old, ConnectOptions::v5("app")).await?;
+    send(&mut app, &["$delayed/3600/pumps/1/timer"]).await?;
     let (saved, export) = (values_of(&old, "anna")?, ctl(&old, "users export")?);
     let file = old.files.path().join("backup").display().to_string();
     ctl(&old, &format!("backup {file}"))?;
     let new = empty(CONFIG)?;
     ctl(&new, &format!("restore {file}"))?;
     ensure!(values_of(&new, "anna")? == saved);
+    let copy = format!("{file}-copy");
+    ctl(&new, &format!("backup {copy}"))?;
+    ensure!(std::fs::read_to_string(copy)?.contains(r#""author":""#));
     let imports = [
         (format!("users import --exact {file}"), ""),
         ("users import".to_owned(), &*export),

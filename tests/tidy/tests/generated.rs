@@ -20,6 +20,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         // Rarely set. Without a box, every command would have the size of one with an author.
         .boxed(".flotilla.v1.Will.author")
         .boxed(".flotilla.v1.Timer.author")
+        .boxed(".flotilla.v1.Publication.author")
         .boxed(".flotilla.v1.RestoreSession.will")
         .boxed(".flotilla.v1.NodeSettings.messages")
         .boxed(".flotilla.v1.Publication.timer")

@@ -98,6 +98,9 @@ pub struct SavedTimer {
     pub user: String,
     /// The quota that it counts against: `user:NAME`, `tenant:NAME`, or empty.
     pub owner: String,
+    /// The publisher's attributes for the access rules in base64, if its user had stored claims.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<String>,
 }
 
 /// Result of restoring one timer.

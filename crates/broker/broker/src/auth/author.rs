@@ -1,5 +1,5 @@
 //! Converts between a `Principal` (a client's identity, as the access rules see it) and an `Author`
-//! (the same identity, stored with a will or a timer).
+//! (the same identity, stored with a message that is published later).
 //!
 //! The rules may change before a will is published. They are then applied to the author, since the
 //! client is gone.
@@ -43,9 +43,25 @@ pub(crate) fn of_message(principal: &Principal, topic: &TopicName, qos: QoS, ret
     }))
 }
 
-/// Whether a user has stored claims. Only the timers of such a user need an author.
-pub(crate) fn has_stored_claims(cluster: &Cluster, user: Option<&str>) -> bool {
-    user.is_some_and(|user| cluster.read_access(|state| !state.claims().of(user).is_empty()))
+/// Returns the author of a timer or an unreleased QoS 2 message, if its user has stored claims. It
+/// lacks the token's claims of those names, which must not count again when the user is removed.
+pub(crate) fn of_owner(
+    cluster: &Cluster,
+    principal: &Principal,
+    topic: &TopicName,
+    qos: QoS,
+    retain: bool,
+) -> Option<Box<Author>> {
+    let user = principal.user.as_deref()?;
+    let stored = cluster.read_access(|state| state.claims().of(user).to_vec());
+    if stored.is_empty() {
+        return None;
+    }
+    let mut principal = principal.clone();
+    for claim in &stored {
+        principal.claims.remove(claim.name());
+    }
+    Some(of_message(&principal, topic, qos, retain))
 }
 
 /// Whether the client's `acl` has allowed the will, so that no rule applies.

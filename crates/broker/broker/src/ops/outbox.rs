@@ -366,7 +366,10 @@ async fn send(
     }
     let to_retained = |(stored, published)| RetainedPublish {
         may_sync_later: false,
-        stored,
+        stored: Publication {
+            author: None,
+            ..stored
+        },
         published,
         role: RoundRole::Skips,
     };

@@ -15,7 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cluster_proto::raft as proto;
@@ -62,6 +62,8 @@ pub(crate) struct Meta {
     pub(crate) access_generation: AtomicU64,
     /// Counts those, and the changes of single users.
     pub(crate) users_generation: AtomicU64,
+    /// Whether any user has a stored claim, for readers that must not wait for the state's lock.
+    pub(crate) has_claims: AtomicBool,
     /// Notified after `users_generation` has changed. For one waiter.
     pub(crate) access_changed: Notify,
     /// Counts changes of streams.
@@ -131,6 +133,7 @@ impl Meta {
         }
         Ok(Self {
             node,
+            has_claims: AtomicBool::new(!memory.state.access().claims().is_empty()),
             memory: RwLock::new(memory),
             checkpointed: Mutex::new(checkpointed),
             unsaved_bytes: AtomicU64::new(0),
@@ -283,6 +286,8 @@ impl Meta {
     }
 
     fn notify_users_changed(&self) {
+        let has_claims = self.read(|state| !state.access().claims().is_empty());
+        self.has_claims.store(has_claims, Ordering::Release);
         self.users_generation.fetch_add(1, Ordering::AcqRel);
         self.access_changed.notify_one();
     }

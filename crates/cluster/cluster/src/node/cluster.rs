@@ -207,6 +207,11 @@ impl Cluster {
         meta.users_generation.load(Ordering::Acquire)
     }
 
+    /// Whether any user has a stored claim.
+    pub fn has_claims(&self) -> bool {
+        self.0.meta.group.machine.has_claims.load(Ordering::Acquire)
+    }
+
     /// Returns when `users_generation` has changed since the last call. For one task only.
     pub async fn access_changed(&self) {
         self.0.meta.group.machine.access_changed.notified().await;

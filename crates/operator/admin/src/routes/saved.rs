@@ -4,8 +4,9 @@ use api::encoding::{Encoding, decode, to_base64};
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use cluster::proto::{Publication, SavedLine};
+use cluster::proto::{Author, Publication, SavedLine};
 use cluster::protocol::HARMLESS_RESTORES;
+use prost::Message;
 
 use crate::error::AdminError;
 use crate::node::{NodeCell, ThisNode};
@@ -57,6 +58,12 @@ pub(super) fn parse_backup_id(text: &str) -> Result<u64, AdminError> {
 /// The properties in base64, if there are any.
 pub(super) fn properties_text(message: &Publication) -> Option<String> {
     (!message.properties.is_empty()).then(|| to_base64(&message.properties))
+}
+
+/// Reads the author of a will or a timer from base64.
+pub(super) fn decode_author(text: &str) -> Result<Box<Author>, &'static str> {
+    let author = decode(text, Encoding::Base64).and_then(|bytes| Author::decode(&bytes[..]).ok());
+    author.map(Box::new).ok_or("`author` is damaged")
 }
 
 /// The remaining lifetime, rounded up. `None`: the message never expires.

@@ -1,7 +1,7 @@
 //! Backup and restore of sessions for the API. A backup reads all shards one after the other,
 //! whichever node is asked.
 
-use api::encoding::{Encoding, decode, encode, to_base64};
+use api::encoding::{encode, to_base64};
 use api::{Items, SavedSessionsQuery, SavedStreamReader, SavedWill};
 use api::{
     Restore, RestoreOutcome, RestoreResult, SavedMessage, SavedSession, SavedSubscription, SessionLine,
@@ -10,13 +10,15 @@ use api::{
 use axum::Extension;
 use broker::operator::Restored;
 use cluster::proto::{
-    Author, Publication, RestoreMessage, RestoreSession, SavedLine, SessionPart, SessionPlace,
-    StreamPosition, Subscription, Will, session_part::Part,
+    Publication, RestoreMessage, RestoreSession, SavedLine, SessionPart, SessionPlace, StreamPosition,
+    Subscription, Will, session_part::Part,
 };
 use cluster::{Date, ShardId};
 use prost::Message;
 
-use super::saved::{Lines, decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text};
+use super::saved::{
+    Lines, decode_author, decode_content, expiry_ms, lifetime_s, parse_backup_id, properties_text,
+};
 use crate::access::Granted;
 use crate::error::AdminError;
 use crate::http::{BatchReply, Json, Query, Reply, batch_status, check_count};
@@ -255,10 +257,7 @@ fn will_of(saved: SavedWill, client: &str) -> Result<Will, String> {
     if saved.qos > 2 {
         return Err(wrong("`qos` must be 0, 1 or 2"));
     }
-    let read_author = |text: String| {
-        let author = decode(&text, Encoding::Base64).and_then(|bytes| Author::decode(&bytes[..]).ok());
-        author.map(Box::new).ok_or_else(|| wrong("`author` is damaged"))
-    };
+    let author = saved.author.as_deref().map(decode_author).transpose();
     Ok(Will {
         publication: Some(Publication {
             topic: saved.topic,
@@ -271,7 +270,7 @@ fn will_of(saved: SavedWill, client: &str) -> Result<Will, String> {
         }),
         delay_s: saved.delay_s,
         message_expiry_s: saved.expiry_s,
-        author: saved.author.map(read_author).transpose()?,
+        author: author.map_err(wrong)?,
         grace_s: 0,
     })
 }

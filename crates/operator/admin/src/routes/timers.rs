@@ -11,10 +11,11 @@ use bytes::Bytes;
 use cluster::proto::{Publication, Timer, TimerQuery};
 use cluster::{ShardId, ShardUnavailable};
 use hex::FromHex;
+use prost::Message;
 use tracing::info;
 
 use super::messages::{SHOWN_BYTES, check_filter};
-use super::saved::{Lines, decode_content, properties_text};
+use super::saved::{Lines, decode_author, decode_content, properties_text};
 use super::sessions::result_of;
 use crate::access::Granted;
 use crate::error::AdminError;
@@ -230,10 +231,13 @@ fn saved(operator: &Operator, message: Publication) -> SavedTimer {
         publisher: message.publisher,
         user: timer.user,
         owner: timer.owner,
+        author: timer.author.map(|author| to_base64(&author.encode_to_vec())),
     }
 }
 
 fn message_of(saved: SavedTimer) -> Result<Publication, AdminError> {
+    let wrong = |reason: &str| AdminError::Invalid(format!("timer {}: {reason}", saved.id));
+    let author = saved.author.as_deref().map(decode_author).transpose();
     let timer = Timer {
         id: parse_id(&saved.id)?,
         key: saved.key,
@@ -243,11 +247,11 @@ fn message_of(saved: SavedTimer) -> Result<Publication, AdminError> {
         expiry_s: saved.expiry_s,
         owner: saved.owner,
         user: saved.user,
+        author: author.map_err(wrong)?,
         ..Timer::default()
     };
     let content = decode_content(&saved.payload, Encoding::Base64, saved.properties.as_deref());
-    let (payload, properties) =
-        content.map_err(|reason| AdminError::Invalid(format!("timer {}: {reason}", saved.id)))?;
+    let (payload, properties) = content.map_err(wrong)?;
     Ok(Publication {
         topic: saved.topic,
         properties,

@@ -91,6 +91,7 @@ impl Condition {
             | Self::Tenant(_)
             | Self::AnyTenant
             | Self::NoTenant => Some(self.holds(principal, groups)),
+            Self::Claim { .. } if self.lookup(principal).is_some() => Some(self.holds(principal, groups)),
             // Clients with a token have a user name.
             Self::Group(_) | Self::Claim { .. } if principal.user.is_none() => Some(false),
             // The client's token may have contained further groups.

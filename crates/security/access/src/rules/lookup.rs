@@ -176,6 +176,19 @@ mod tests {
     }
 
     #[test]
+    fn a_client_that_is_gone_might_have_had_any_group_but_only_its_stored_values() {
+        let text = "allow all pumps/${claim.pumps}/# group=owners\nallow all x claim.pumps=8";
+        let rules = Rules::parse(text).unwrap();
+        let mut anna = anna();
+        let might = |anna: &Principal| {
+            ["pumps/7/set", "pumps/8/set", "x"].map(|text| rules.might_publish(anna, &topic(text)))
+        };
+        assert_eq!(might(&anna), [true; 3]);
+        anna.stored_claims = [stored("pumps", &["7"])].into();
+        assert_eq!(might(&anna), [true, false, false]);
+    }
+
+    #[test]
     fn a_value_opens_no_earlier_message_unless_another_rule_does() {
         let mut anna = anna();
         anna.stored_claims = [stored("pumps", &["7"])].into();

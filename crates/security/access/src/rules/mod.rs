@@ -156,12 +156,12 @@ impl Rules {
             if held.contains(&Some(false)) {
                 continue;
             }
-            let Some((filter, is_exact)) = rule.topics.fill_unknown(principal, rule.effect) else {
+            let Some(((filter, lookups), is_exact)) = rule.topics.fill_unknown(principal, rule.effect) else {
                 continue;
             };
             let is_certain = is_exact && !held.contains(&None);
             match rule.effect {
-                _ if !filter.matches(topic) => {}
+                _ if !filter.matches(topic) || !lookups.match_all(topic.as_str()) => {}
                 Effect::Allow => return Some(true),
                 Effect::Deny if is_certain => return Some(false),
                 Effect::Deny => {}

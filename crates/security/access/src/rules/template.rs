@@ -162,11 +162,18 @@ impl Template {
 
     /// Like `fill_each`, for a client that has disconnected: unknown names become wildcards. Also
     /// returns whether the filter is exact.
-    pub(super) fn fill_unknown(&self, principal: &Principal, effect: Effect) -> Option<(TopicFilter, bool)> {
-        let is_known = |part: &Part| !matches!(part, Part::CommonName | Part::Claim(_));
+    pub(super) fn fill_unknown(
+        &self,
+        principal: &Principal,
+        effect: Effect,
+    ) -> Option<((TopicFilter, Lookups), bool)> {
+        let is_known = |part: &Part| match part {
+            Part::Claim(name) => principal.stored_claim(name).is_some(),
+            other => !matches!(other, Part::CommonName),
+        };
         let levels = match self {
             Self::Places(levels) if !levels.iter().flatten().all(is_known) => levels,
-            _ => return Some((self.fill(principal, effect, &[])?.0, true)),
+            _ => return Some((self.fill(principal, effect, &[])?, true)),
         };
         let any = |level: &Vec<Part>| {
             if level.iter().all(is_known) {
@@ -176,7 +183,7 @@ impl Template {
             }
         };
         let widened = Self::Places(levels.iter().map(any).collect());
-        Some((widened.fill(principal, effect, &[])?.0, false))
+        Some((widened.fill(principal, effect, &[])?, false))
     }
 }
 

@@ -72,16 +72,10 @@ async fn check(
     if !authorize(node, origin, &own, denial, access).await? {
         return Ok(None);
     }
-    let author = author::of_message(
-        &access.login.principal,
-        will.publication.topic(),
-        will.qos,
-        will.retain,
-    );
-    if let Some(timer) = &mut timer
-        && author::has_stored_claims(&node.cluster, access.user())
-    {
-        timer.author = Some(author.clone());
+    let principal = &access.login.principal;
+    let author = author::of_message(principal, &own.topic, will.qos, will.retain);
+    if let Some(timer) = &mut timer {
+        timer.author = author::of_owner(&node.cluster, principal, &own.topic, will.qos, will.retain);
     }
     if let Some(tenant) = &access.tenant {
         let entered = tenant.enter(will.publication, node.topic_bounds(), &mut None);

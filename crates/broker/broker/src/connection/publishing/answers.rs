@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::order::{UNRELEASED_BYTES_MAX, inbound_command, outbox_number, release_command};
 use super::{PendingPublish, Publishing};
+use crate::auth::author;
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -219,7 +220,24 @@ impl Publishing {
         let topic = publish.message.publication.topic();
         self.order.note_unreleased(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);
-        let publication = publish.position.stamp(publish.stored(handle.client()));
+        let mut publication = publish.position.stamp(publish.stored(handle.client()));
+        let (cluster, access) = (&handle.node.cluster, &client.access);
+        if cluster.has_claims() {
+            // The client could otherwise withhold its PUBREL until it has lost a value.
+            let seen = access
+                .tenant
+                .as_ref()
+                .and_then(|tenant| tenant.leave_topic(topic));
+            let seen = seen.as_ref().unwrap_or(topic);
+            let retain = publish.message.retain;
+            publication.author = author::of_owner(
+                cluster,
+                &access.login.principal,
+                seen,
+                publish.message.qos,
+                retain,
+            );
+        }
         let size = Size::new(publish.message.uncharged_bytes() as u64, 0);
         charge_routed(&handle.node.cluster, size);
         let command = inbound_command(handle, publication, packet_id);

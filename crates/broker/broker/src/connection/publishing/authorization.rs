@@ -188,15 +188,15 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: PendingPublish) 
 /// Gives a message its timer, with an author if a removed value may have to stop it.
 #[cold]
 fn set_timer(client: &Client, message: &mut LiveMessage, mut timer: Box<Timer>) {
-    if author::has_stored_claims(&client.node.cluster, client.access.user()) {
-        let principal = &client.access.login.principal;
-        timer.author = Some(author::of_message(
-            principal,
-            message.publication.topic(),
-            message.qos,
-            message.retain,
-        ));
-    }
+    let principal = &client.access.login.principal;
+    let topic = message.publication.topic();
+    timer.author = author::of_owner(
+        &client.node.cluster,
+        principal,
+        topic,
+        message.qos,
+        message.retain,
+    );
     message.timer = Some(timer);
 }
 

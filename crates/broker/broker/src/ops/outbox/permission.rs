@@ -21,42 +21,32 @@ use crate::observe::drops::Loss;
 use crate::observe::refusals::Refused;
 
 /// Checks a message against the current access rules. A will may be published a day after its
-/// client disconnected.
+/// client disconnected. A timer is checked only if its user has stored claims, or had some.
 pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     let stored = &message.publication;
-    let author = match &message.kind {
-        OutboxKind::Plain => None,
+    let (author, timer) = match &message.kind {
+        OutboxKind::Plain => (stored.author.as_deref(), None),
         // A suspension discards wills, but misses delayed ones and those of a failed node.
         OutboxKind::Will(_) if bans::suspension(&node.cluster, &stored.publisher).is_some() => {
             node.metrics.lost(Loss::Banned, &stored.publisher, 1);
             return false;
         }
-        OutboxKind::Will(author) if lacks_value(node, stored, author.user(), Some(author), Denied::Will) => {
-            return false;
-        }
-        OutboxKind::Will(author) => Some(&**author),
+        OutboxKind::Will(author) => (Some(&**author), None),
         OutboxKind::Presence(_) | OutboxKind::Receipt(_) => return true,
         // The rules were checked when these were published.
         OutboxKind::Shared(_) | OutboxKind::Keyed(_) => return true,
-        OutboxKind::Fired(timer) => {
-            return may_fire(node, &stored.publisher, &timer.user)
-                && !lacks_value(
-                    node,
-                    stored,
-                    &timer.user,
-                    timer.author.as_deref(),
-                    Denied::Publish,
-                );
-        }
+        OutboxKind::Fired(timer) if !may_fire(node, &stored.publisher, &timer.user) => return false,
+        OutboxKind::Fired(timer) => (timer.author.as_deref(), Some(timer)),
     };
     let auth = &node.config.auth;
-    let is_up_to_acl = match author {
-        Some(author) => author::is_allowed_by_acl(author),
+    let is_decided = match (author, timer) {
+        (Some(author), _) => author::is_allowed_by_acl(author),
+        (None, Some(timer)) => !has_stored_claims(node, &timer.user),
         // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known
         // here.
-        None => stored.qos == 2 && (auth.has_tokens() || auth.http.url.is_some()),
+        (None, None) => stored.qos == 2 && (auth.has_tokens() || auth.http.url.is_some()),
     };
-    if is_up_to_acl || !node.authenticator.has_rules() {
+    if is_decided || !node.authenticator.has_rules() {
         return true;
     }
     let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
@@ -75,68 +65,56 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
                 principal,
             )
         }
-        // Without a stored principal, only the session's user name and client id are known. Without
-        // a session, the message is recent enough that the rules have not changed.
+        // Without a stored principal, only the user name and the client id are known.
         None => {
-            let Some(session) = node.cluster.sessions().session_info(&stored.publisher) else {
+            let named = timer.map(|timer| &*timer.user).or(author.map(Author::user));
+            let Some((user, is_verified)) = user_of(node, stored, named, timer.is_some()) else {
                 return true;
             };
-            // The session's user name may be unverified, so check the anonymous client as well.
             let nobody = Principal {
                 tenant,
                 ..Principal::anonymous(client_id, IpAddr::V4(Ipv4Addr::UNSPECIFIED))
             };
             let user = Principal {
-                user: Some(session.user).filter(|user| !user.is_empty()),
+                user: Some(user).filter(|user| !user.is_empty()),
                 ..nobody.clone()
             };
             let might = |who| authenticator.might_publish(who, &topic);
-            (might(&user) || might(&nobody), user)
+            (might(&user) || (!is_verified && might(&nobody)), user)
         }
     };
     if !is_allowed {
-        report(node, stored, &principal, Denied::Will);
+        let action = timer.map_or(Denied::Will, |_| Denied::Publish);
+        report(node, stored, &principal, action);
     }
     is_allowed
 }
 
-/// Whether the topic of a will or timer needs a value that its user's stored claims lack now.
-/// Reports the denial. Without a stored principal, only the names of the client are known.
-fn lacks_value(
-    node: &Node,
-    stored: &Publication,
-    user: &str,
-    author: Option<&Author>,
-    action: Denied,
-) -> bool {
-    if !author::has_stored_claims(&node.cluster, Some(user)) || author.is_some_and(author::is_allowed_by_acl)
-    {
-        return false;
+fn has_stored_claims(node: &Node, user: &str) -> bool {
+    node.cluster.has_claims()
+        && node
+            .cluster
+            .read_access(|state| !state.claims().of(user).is_empty())
+}
+
+/// The user of a message without a stored principal, and whether that name is verified. Without a
+/// session, the message is recent enough that the rules have not changed, but values may have.
+fn user_of(node: &Node, stored: &Publication, named: Option<&str>, is_timer: bool) -> Option<(String, bool)> {
+    if let Some(user) = named.filter(|user| is_timer || has_stored_claims(node, user)) {
+        return Some((user.to_owned(), true));
     }
-    let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
-        return false;
-    };
-    let (tenant, client_id, topic) = node.tenants().as_written(&stored.publisher, topic);
-    let principal = author.and_then(author::principal).unwrap_or_else(|| Principal {
-        tenant,
-        ..Principal::named(user, client_id, Ipv4Addr::UNSPECIFIED.into())
-    });
-    let permissions = node.authenticator.permissions(&principal);
-    let is_lacking = permissions.is_some_and(|rules| rules.lacks_value(&topic));
-    if is_lacking {
-        report(node, stored, &principal, action);
-    }
-    is_lacking
+    let session = node.cluster.sessions().session_info(&stored.publisher)?;
+    Some((session.user, false))
 }
 
 /// Whether messages have to wait for the node's lease. Without it, the node may not know of a
 /// removed value.
 pub(super) fn needs_lease(node: &Node, messages: &[OutboxMessage]) -> bool {
-    let is_checked =
-        |message: &OutboxMessage| matches!(message.kind, OutboxKind::Will(_) | OutboxKind::Fired(_));
-    !node.cluster.may_acknowledge()
-        && messages.iter().any(is_checked)
-        && node.cluster.read_access(|state| !state.claims().is_empty())
+    let is_checked = |message: &OutboxMessage| {
+        matches!(message.kind, OutboxKind::Will(_) | OutboxKind::Fired(_))
+            || message.publication.author.is_some()
+    };
+    node.cluster.has_claims() && !node.cluster.may_acknowledge() && messages.iter().any(is_checked)
 }
 
 /// Counts, logs and lists a denied message.
