@@ -44,8 +44,8 @@ pub struct Publication {
     #[prost(bool, tag = "14")]
     pub has_zero_expiry: bool,
     /// The cluster's time at which a retained message was stored, or at which a will with a grace lost
-    /// its connection. Such a will does not replace another client's later message.
-    /// 0: not known. Since protocol 10.
+    /// its connection. Such a will does not replace another client's later message. In a queue, the time
+    /// at which it was routed, if any user had stored claims. 0: not known. Since protocol 10.
     #[prost(uint64, tag = "15")]
     pub as_of_ms: u64,
     /// Set on a retained message that an integration has made of another one. Since protocol 10.

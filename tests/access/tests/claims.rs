@@ -142,6 +142,28 @@ async fn queued_and_retained_messages_of_a_removed_value_are_not_sent() -> Resul
 }
 
 #[tokio::test]
+async fn a_value_does_not_open_what_was_queued_before_it_was_given() -> Result<()> {
+    let world = with_owner(CONFIG)?;
+    let options = ConnectOptions::v5("app").persistent();
+    let mut app = anna(&world, options.clone()).await?;
+    for filter in ["pumps/1/#", "pumps/2/#"] {
+        app.subscribe(filter, 1).await?;
+    }
+    app.disconnect().await?;
+    world.wait_offline("app").await?;
+    let mut back_end = back_end(&world).await?;
+    ctl(&world, "claims remove anna pumps 1")?;
+    send(&mut back_end, &["pumps/1/of-another", "pumps/2/own"]).await?;
+    // A message and a value of the same millisecond have no order, so commands lie in between.
+    values_of(&world, "anna")?;
+    ctl(&world, "claims add anna pumps 1")?;
+    values_of(&world, "anna")?;
+    send(&mut back_end, &["pumps/1/own"]).await?;
+    let mut app = anna(&world, options).await?;
+    expect_topics(&mut app, &["pumps/2/own", "pumps/1/own"]).await
+}
+
+#[tokio::test]
 async fn a_wide_subscription_follows_the_values() -> Result<()> {
     let world = with_owner(&CONFIG.replace("[access]", "wide_subscriptions = 'filter'\n[access]"))?;
     let mut app = anna(&world, ConnectOptions::v5("app")).await?;

@@ -100,7 +100,7 @@ impl ClientAccess {
             .is_some_and(|rules| rules.lacks_value(topic))
     }
 
-    /// Whether a stream has stored a message before the client got the value that allows its topic.
+    /// Whether a message was stored before the client got the value that allows its topic.
     pub(crate) fn is_before_value(&self, topic: &TopicName, stored_at_ms: u64) -> bool {
         let Some(rules) = self.permissions.as_ref().filter(|_| self.judges_each) else {
             return false;

@@ -366,7 +366,11 @@ impl<T: Copy + Send + 'static> Publisher<T> {
     }
 
     fn append(&self, dispatcher: &Dispatcher, pending: &PendingRoute<T>) -> proto::Append {
-        let stored = to_stored(&pending.message, &self.client);
+        let mut stored = to_stored(&pending.message, &self.client);
+        // A value that a subscriber gets later must not open this message.
+        if dispatcher.cluster.has_claims() {
+            stored.as_of_ms = dispatcher.clock.now_ms();
+        }
         proto::Append {
             publication: Some(self.local.position().stamp(stored)),
             source_shard: pending.source.map(|source| u32::from(source.shard)),

@@ -212,7 +212,7 @@ impl Permissions {
         self.receive_from(topic, u64::MAX)
     }
 
-    /// Like `receive`, for a message that a stream has stored at a time of the cluster. A value of a
+    /// Like `receive`, for a message that was stored at a time of the cluster. A value of a
     /// claim allows nothing from before it was given.
     pub fn receive_from(&self, topic: &TopicName, stored_at_ms: u64) -> Verdict {
         let had_values = |rule: &Filled| {

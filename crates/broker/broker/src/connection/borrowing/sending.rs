@@ -192,13 +192,7 @@ pub(super) fn delivery_of(
         expires_at: message.expires_at.map(u64::from),
         share: None,
     });
-    let delivery = delivery.filter(|delivery| client.may_receive(delivery))?;
-    if client
-        .access
-        .is_before_value(delivery.publication.topic(), loan.record.stored_at_ms)
-    {
-        return None;
-    }
+    let delivery = delivery.filter(|delivery| client.may_receive(delivery, loan.record.stored_at_ms))?;
     match membership.reader {
         Some(_) => super::joining::with_reader_topic(client, &membership.name, delivery),
         None => Some(delivery),

@@ -265,14 +265,16 @@ impl Client {
         messages.into_iter().filter_map(enter).collect()
     }
 
-    /// Checks a stored message against the current rules, and records a denial.
-    pub(super) fn may_receive(&self, delivery: &Delivery) -> bool {
+    /// Checks a stored message against the current rules, and records a denial. The time is 0 if it
+    /// is not known.
+    pub(super) fn may_receive(&self, delivery: &Delivery, stored_at_ms: u64) -> bool {
         let topic = delivery.publication.topic();
-        if self.access.may_receive(topic) {
+        let is_too_old = stored_at_ms > 0 && self.access.is_before_value(topic, stored_at_ms);
+        if !is_too_old && self.access.may_receive(topic) {
             return true;
         }
-        if self.handle.mailbox.receive_filter.is_set() {
-            // Expected with a wide subscription: count it, but do not log each one.
+        if is_too_old || self.handle.mailbox.receive_filter.is_set() {
+            // Expected with a wide subscription or a new value: count it, but do not log each one.
             self.node.metrics.denied(Denied::Deliver);
         } else {
             self.node

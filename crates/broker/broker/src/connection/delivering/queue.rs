@@ -168,7 +168,8 @@ impl Delivering {
             share: None,
         });
         // Access rules may have changed since it was queued.
-        let delivery = delivery.filter(|delivery| client.may_receive(delivery));
+        let queued_at_ms = if is_copy { 0 } else { queued.publication.as_of_ms };
+        let delivery = delivery.filter(|delivery| client.may_receive(delivery, queued_at_ms));
         if delivery.is_none() && self.hold(client, subscriptions, &queued) {
             return;
         }
