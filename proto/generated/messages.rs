@@ -3826,6 +3826,8 @@ pub mod measure {
         /// The bytes of all that a tenant stores. The count is that of the subscriptions of its absent
         /// sessions.
         Stored = 4,
+        /// The sessions of the user `owner`. Since protocol 10.
+        UserSessions = 5,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -3839,6 +3841,7 @@ pub mod measure {
                 Self::Timers => "TIMERS",
                 Self::Receivers => "RECEIVERS",
                 Self::Stored => "STORED",
+                Self::UserSessions => "USER_SESSIONS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3849,6 +3852,7 @@ pub mod measure {
                 "TIMERS" => Some(Self::Timers),
                 "RECEIVERS" => Some(Self::Receivers),
                 "STORED" => Some(Self::Stored),
+                "USER_SESSIONS" => Some(Self::UserSessions),
                 _ => None,
             }
         }

@@ -35,6 +35,31 @@ async fn a_kind_limits_only_the_members_of_its_group() -> Result<()> {
 }
 
 #[tokio::test]
+async fn absent_sessions_count_towards_the_limit_of_a_kind() -> Result<()> {
+    let kind = "[limits.kinds.apps]\ngroups = ['apps']\nsessions_per_user_max = 2\n";
+    let rules = ("rules", "allow all #\ngroup apps anna\n");
+    let world = world_alone(&[USERS, rules], &format!("{LOGINS}{kind}"))?;
+    let kept = |id: &str| ConnectOptions::v5(id).persistent();
+    for (user, id) in [
+        (ANNA, "a1"),
+        (ANNA, "a2"),
+        (CARL, "c1"),
+        (CARL, "c2"),
+        (CARL, "c3"),
+    ] {
+        world.client(user, kept(id)).await?.disconnect().await?;
+        world.wait_offline(id).await?;
+    }
+    let third = kept("a3").credentials(ANNA.0, ANNA.1.as_bytes());
+    ensure!(world.refusal(third).await? == QuotaExceeded);
+    ensure!(world.client(ANNA, kept("a1")).await?.connack().session_present);
+    // A clean session replaces a stored one, and its end frees the place.
+    let clean = world.client(ANNA, ConnectOptions::v5("a2")).await?;
+    clean.disconnect().await?;
+    wait_for(async || world.client(ANNA, kept("a3")).await.is_ok(), LIMIT).await
+}
+
+#[tokio::test]
 async fn a_user_is_throttled_and_named_while_it_is_in_a_slow_group() -> Result<()> {
     let kind = "[limits.kinds.faulty]\ngroups = ['faulty']\npublish_messages_per_second_max = 0.001\n";
     let world = world_alone(&[], kind)?;

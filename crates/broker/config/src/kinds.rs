@@ -21,6 +21,7 @@ pub struct ClientKind {
     deliver_bytes_per_second_max: Option<ByteSize>,
     subscriptions_per_client_max: Option<u32>,
     connections_per_user_max: Option<u32>,
+    sessions_per_user_max: Option<u32>,
     session_expiry_max: Option<TimeSpan>,
 }
 
@@ -62,6 +63,7 @@ impl Limits {
             connections_per_user_max: kind
                 .connections_per_user_max
                 .unwrap_or(self.connections_per_user_max),
+            sessions_per_user_max: kind.sessions_per_user_max.unwrap_or(self.sessions_per_user_max),
             session_expiry_max: kind.session_expiry_max.or(self.session_expiry_max),
             kinds: BTreeMap::new(),
             ..*self

@@ -161,6 +161,10 @@ section! {
         /// Connections of this node by one authenticated user. Further ones are refused with 0x97
         /// (quota exceeded). 0: no limit.
         connections_per_user_max: u32 = 0, 0 => 10_000_000;
+        /// Sessions of one authenticated user without a tenant in the whole cluster, connected or
+        /// not. At the limit, a client without a stored session is refused with 0x97 (quota
+        /// exceeded). Clients that connect at the same moment may exceed it. 0: no limit.
+        sessions_per_user_max: u32 = 0, 0 => 100_000_000;
         /// Messages a client may publish per second, with bursts of one second's worth. Above the
         /// limit, the node stops reading from the client until the rate is met again. Reconnecting
         /// to this node does not reset it. It may be a fraction: 0.1 is one message in ten seconds.
@@ -291,8 +295,8 @@ section! {
         connects_per_second_max: u32 = 0, 0 => 1_000_000;
         /// Other limits for some clients, in sections such as `[limits.kinds.devices]`. The lists
         /// `groups` and `listeners` select the clients. A kind can set the four rates of a client,
-        /// `subscriptions_per_client_max`, `connections_per_user_max` and a lower
-        /// `session_expiry_max`. See `docs/operation/overload.md`.
+        /// `subscriptions_per_client_max`, `connections_per_user_max`, `sessions_per_user_max` and a
+        /// lower `session_expiry_max`. See `docs/operation/overload.md`.
         kinds: BTreeMap<String, ClientKind> = BTreeMap::new();
     }
 }

@@ -61,7 +61,7 @@ impl Measure {
     /// The total amount of this measure's kind.
     pub fn of_totals(&self, totals: &Totals) -> Amount {
         let (count, bytes) = match self.kind() {
-            Kind::Sessions | Kind::Receivers => (totals.sessions, 0),
+            Kind::Sessions | Kind::UserSessions | Kind::Receivers => (totals.sessions, 0),
             // A timer cannot be refused when it is due, so it takes its room beforehand.
             Kind::Retained => (
                 totals.retained_messages + totals.retaining_timers,

@@ -41,6 +41,8 @@ words! {
         Limit = "limit_exceeded",
         /// `limits.sessions_max`
         Sessions = "sessions",
+        /// `limits.sessions_per_user_max`
+        SessionsPerUser = "sessions_per_user",
         /// `tenants.sessions_max`
         SessionsPerTenant = "sessions_per_tenant",
         /// The disk is nearly full, and the client would need a new persistent session.

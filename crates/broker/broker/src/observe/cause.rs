@@ -83,6 +83,7 @@ impl Cause {
             Rejected::ConnectionsPerUser => (Kind::Limit, "raise limits.connections_per_user_max"),
             Rejected::ConnectionsPerTenant => (Kind::Limit, "raise tenants.connections_max"),
             Rejected::Sessions => (Kind::Limit, "raise limits.sessions_max"),
+            Rejected::SessionsPerUser => (Kind::Limit, "raise limits.sessions_per_user_max"),
             Rejected::SessionsPerTenant => (Kind::Limit, "raise tenants.sessions_max"),
             Rejected::Limit => (Kind::Limit, "compare the CONNECT with the section [limits]"),
             Rejected::Will => (Kind::Limit, "delete retained messages, or raise their limits"),

@@ -76,6 +76,7 @@ impl ShardState {
                     .insert(command.client.as_str().into(), StoredSession::default())
             }
         };
+        self.sessions.set_user(id, &command.user);
         self.last_epoch += 1;
         let owner = Owner {
             node: command.node,
@@ -94,7 +95,6 @@ impl ShardState {
             .map(Box::new);
         session.connected = true;
         session.is_absence_reported = false;
-        session.user = command.user.into();
         if context.protocol >= REUSED_NAMES {
             session.has_password = command.has_password;
         }

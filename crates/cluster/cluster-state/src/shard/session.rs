@@ -20,6 +20,7 @@ use super::record;
 use super::small_map::SmallMap;
 use super::will::StoredWill;
 use crate::encoding::Changes;
+use crate::placement::hash_of;
 
 /// `session_expiry_s` of a session that never expires. [MQTT5 3.1.2.11.2]
 pub(crate) const NEVER_S: u32 = u32::MAX;
@@ -98,6 +99,7 @@ pub(crate) struct StoredSession {
     /// The current or last connection.
     pub(crate) owner: Owner,
     pub(crate) connected: bool,
+    /// Change it only with [`Sessions::set_user`], which counts the sessions of each user.
     pub(crate) user: Box<str>,
     /// Whether the user has logged in with a password, if that is known.
     pub(crate) has_password: Option<bool>,
@@ -352,6 +354,8 @@ pub(crate) struct Sessions {
     /// Number of sessions by the part of their client id before the first slash. Sessions without a
     /// slash are not counted.
     spaces: BTreeMap<Box<str>, u64>,
+    /// Number of sessions by the hash of their user's name. Never iterated.
+    users: hash_maps::HashMap<u64, u64>,
     slots: Vec<Slot>,
     free: Vec<SessionId>,
     dirty: Vec<SessionId>,
@@ -430,7 +434,29 @@ impl Sessions {
         }
     }
 
+    pub(crate) fn of_user(&self, user: &str) -> u64 {
+        self.users.get(&hash_of(user)).copied().unwrap_or_default()
+    }
+
+    fn count_user(&mut self, user: &str, change: i64) {
+        let key = hash_of(user);
+        let count = self.users.entry(key).or_default();
+        *count = count.saturating_add_signed(change);
+        if *count == 0 {
+            self.users.remove(&key);
+        }
+    }
+
+    pub(crate) fn set_user(&mut self, id: SessionId, user: &str) {
+        if let Some((_, session)) = self.get_mut(id) {
+            let previous = std::mem::replace(&mut session.user, user.into());
+            self.count_user(&previous, -1);
+            self.count_user(user, 1);
+        }
+    }
+
     pub(crate) fn insert(&mut self, client: Arc<str>, session: StoredSession) -> SessionId {
+        self.count_user(&session.user, 1);
         self.will_bytes += session.will_bytes();
         let slot = Some(Box::new((Arc::clone(&client), session)));
         let id = match self.free.pop() {
@@ -454,6 +480,7 @@ impl Sessions {
         self.names.remove(&client);
         self.index.remove(&client);
         self.leave_space(&client);
+        self.count_user(&session.user, -1);
         self.free.push(id);
         self.will_bytes -= session.will_bytes();
         self.long.remove(&id);

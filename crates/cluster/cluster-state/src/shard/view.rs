@@ -205,6 +205,11 @@ impl ShardState {
         self.sessions.in_space(space)
     }
 
+    /// Number of the sessions of a user.
+    pub fn sessions_of_user(&self, user: &str) -> u64 {
+        self.sessions.of_user(user)
+    }
+
     /// The client ids of all sessions, in order.
     pub fn clients(&self) -> impl Iterator<Item = &Arc<str>> {
         self.sessions.iter().map(|(client, ..)| client)

@@ -127,6 +127,7 @@ impl Shards {
                     .read(|state| state.receivers(topic, measure.message_bytes, share.as_ref(), now_ms));
             }
             (Kind::Sessions, tenant, _) => (machine.read(|state| state.sessions_in(tenant)), 0),
+            (Kind::UserSessions, user, _) => (machine.read(|state| state.sessions_of_user(user)), 0),
             (Kind::Stored, tenant, _) => return machine.read(|state| state.stored_of(tenant, streams)),
             (Kind::Timers, owner, "") => return machine.read(|state| state.timers_of(owner)),
             (Kind::Retained, ..) if !measure.timer.is_empty() => (

@@ -33,6 +33,7 @@ use crate::limits::refusal::{Rejected, SHORT_OF_DISK};
 use crate::net::ending_certificates::CertificateEnd;
 use crate::net::{Origin, Stream, certificates};
 use crate::node::Node;
+use crate::node::entrance::PendingSession;
 use crate::observe::trace::event;
 use crate::routing::mailbox::{Mailbox, Successor};
 use crate::routing::registry::{Connected as Registered, ConnectionInfo, Contender};
@@ -374,13 +375,7 @@ impl<S: Stream> PendingConnection<'_, S> {
             let priority = if tried > 0 { Priority::Begun } else { Priority::New };
             let turn = self.await_turn(ticket, priority).await?;
             if reserved.is_none() {
-                let is_persistent = handshake.session_expiry_interval > 0;
-                let name_bytes = connect.client.len() + connect.access.user().map_or(0, str::len);
-                reserved = Some(
-                    self.node
-                        .admit_session(connect.access.tenant.as_deref(), is_persistent, name_bytes)
-                        .await,
-                );
+                reserved = Some(admit(self.node, connect).await);
             }
             let kicked_epoch = owner.as_ref().map_or(0, |owner| owner.epoch);
             // The session of a closed connection may have ended with it, which frees its place in
@@ -660,4 +655,16 @@ fn note_certificate(node: &Node, origin: &Origin, client_id: &str) -> Certificat
         .ending_certificates
         .note(client_id, end, certificates::now_s());
     end
+}
+
+/// Reserves a new session, or names the quota that is used up.
+async fn admit<'a>(node: &'a Node, connect: &'a CheckedConnect) -> Result<PendingSession<'a>, Rejected> {
+    let access = &connect.access;
+    if !node.admits_session_of(&access.login.principal).await {
+        return Err(Rejected::SessionsPerUser);
+    }
+    let is_persistent = connect.handshake.session_expiry_interval > 0;
+    let name_bytes = connect.client.len() + access.user().map_or(0, str::len);
+    node.admit_session(access.tenant.as_deref(), is_persistent, name_bytes)
+        .await
 }

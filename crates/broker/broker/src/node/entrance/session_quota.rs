@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use cluster::Cluster;
-use cluster::proto::{Amount, Measure};
+use cluster::proto::{Amount, Measure, measure::Kind};
 
 use super::usage::{Quota, Usage};
 use crate::limits::refusal::{Limited, Rejected};
@@ -85,6 +85,24 @@ impl SessionQuota {
             return Err(Rejected::SessionsPerTenant);
         }
         Ok(pending)
+    }
+
+    /// Whether a user may have one more session. Concurrent CONNECTs do not see each other.
+    pub(super) async fn admits_user(&self, cluster: &Cluster, user: &str, max: u32) -> bool {
+        let measure = Measure {
+            kind: Kind::UserSessions.into(),
+            ..Measure::sessions(user)
+        };
+        let max = sessions(max.into());
+        let quota = Quota { measure, max };
+        if !self.usage.has_spare(cluster, &quota, sessions(1))
+            && !self.usage.refresh(cluster, &quota.measure, Duration::ZERO)
+        {
+            self.usage
+                .count(cluster, std::slice::from_ref(&quota.measure))
+                .await;
+        }
+        self.admits(cluster, &quota, 0)
     }
 
     /// Counts a new session and returns true, if there is room for it besides the `pending` ones.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use access::Principal;
 use cluster::proto::Size;
 use cluster::{Item, Resource, timeout_despite_stall};
 
@@ -55,6 +56,16 @@ impl Node {
         timeout_despite_stall(PACE_TIMEOUT, passed)
             .await
             .map_err(|_| Fault::Behind(exceeded.into()))
+    }
+
+    /// Whether a client's user may have another session. Tenants have a quota of their own.
+    pub(crate) async fn admits_session_of(&self, principal: &Principal) -> bool {
+        let (Some(user), None) = (&principal.user, &principal.tenant) else {
+            return true;
+        };
+        let max = self.limits_of(principal).sessions_per_user_max;
+        // Boxed, because few clusters set this limit.
+        max == 0 || Box::pin(self.entrance.sessions.admits_user(&self.cluster, user, max)).await
     }
 
     /// Checks whether a new session may be created. If not, the client can only resume one.
