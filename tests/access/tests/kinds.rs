@@ -119,6 +119,16 @@ async fn rules_deny_features_apart_from_the_topic() -> Result<()> {
             .refused_for(&format!("denied by line {line} of the access rules"))
             .await?;
     }
+    let explained = ctl(&world, "explain $delayed/5/pumps/1 --user anna")?;
+    ensure!(
+        explained.starts_with("not allowed: denied by line 5"),
+        "{explained}"
+    );
+    let explained = ctl(&world, "explain pumps/1 --user anna")?;
+    ensure!(
+        explained.starts_with("allowed") && explained.contains("`retain` is denied by line 6"),
+        "{explained}"
+    );
     for will in [
         Message::new("pumps/1", "x").retain(),
         Message::new("$delayed/5/pumps/1", "x"),

@@ -62,6 +62,15 @@ enum Feature {
     Retain,
 }
 
+impl Feature {
+    const WORDS: [(&'static str, Self); 4] = [
+        ("share", Self::Share),
+        ("replay", Self::Replay),
+        ("delay", Self::Delay),
+        ("retain", Self::Retain),
+    ];
+}
+
 impl Action {
     fn includes(self, other: Self) -> bool {
         self == other || (self == Self::Both && matches!(other, Self::Publish | Self::Subscribe))

@@ -194,10 +194,9 @@ fn read_action(word: &str) -> Result<Action, String> {
         "publish" => Ok(Action::Publish),
         "subscribe" => Ok(Action::Subscribe),
         "all" => Ok(Action::Both),
-        "share" => Ok(Action::Use(Feature::Share)),
-        "replay" => Ok(Action::Use(Feature::Replay)),
-        "delay" => Ok(Action::Use(Feature::Delay)),
-        "retain" => Ok(Action::Use(Feature::Retain)),
+        _ if let Some((_, feature)) = Feature::WORDS.iter().find(|(own, _)| *own == word) => {
+            Ok(Action::Use(*feature))
+        }
         _ => Err(format!(
             "unknown action `{word}`: expected publish, subscribe, all, share, replay, delay or retain"
         )),

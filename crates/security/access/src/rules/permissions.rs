@@ -285,7 +285,7 @@ impl Permissions {
     /// The decision of the rule that denies retaining or delaying this message, if any.
     pub fn denial_to_store(&self, topic: &TopicName, retain: bool, is_timer: bool) -> Option<Verdict> {
         let used = [(Feature::Retain, retain), (Feature::Delay, is_timer)];
-        self.denial(used, |rule| rule.matches(topic))
+        self.denial(&used, |rule| rule.matches(topic))
     }
 
     /// The decision of the rule that denies sharing or replaying a part of this filter, if any.
@@ -296,16 +296,24 @@ impl Permissions {
         reads_stream: bool,
     ) -> Option<Verdict> {
         let used = [(Feature::Share, is_shared), (Feature::Replay, reads_stream)];
-        self.denial(used, |rule| rule.decides_on(filter))
+        self.denial(&used, |rule| rule.decides_on(filter))
     }
 
-    fn denial(&self, used: [(Feature, bool); 2], applies: impl Fn(&Filled) -> bool) -> Option<Verdict> {
+    /// The actions that rules deny for a topic apart from plain access, each with its decision.
+    pub fn denied_features(&self, topic: &TopicName) -> Vec<(&'static str, Verdict)> {
+        let denied = |(word, feature): (&'static str, Feature)| {
+            Some((word, self.denial(&[(feature, true)], |rule| rule.matches(topic))?))
+        };
+        Feature::WORDS.into_iter().filter_map(denied).collect()
+    }
+
+    fn denial(&self, used: &[(Feature, bool)], applies: impl Fn(&Filled) -> bool) -> Option<Verdict> {
         let first_rule = |feature| {
             self.features
                 .iter()
                 .find(|(own, rule)| *own == feature && applies(rule))
         };
-        let used = used.into_iter().filter(|(_, is_used)| *is_used);
+        let used = used.iter().copied().filter(|(_, is_used)| *is_used);
         let mut verdicts = used.filter_map(|(feature, _)| Some(Verdict::of(&first_rule(feature)?.1)));
         verdicts.find(|verdict| !verdict.is_allowed)
     }

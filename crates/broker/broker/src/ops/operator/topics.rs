@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use access::Principal;
+use access::rules::Permissions;
 use cluster::proto::{Keepers, Stream};
 use cluster::{NodeId, NodeRoute, ShardId};
 use config::{Listener, SharedStrategy};
@@ -125,6 +126,22 @@ impl AccessDecision {
     }
 }
 
+/// The decision on a message. The reason also names the denied uses of its topic.
+fn decision(rules: &Permissions, topic: &TopicName, is_timer: bool, is_exact: bool) -> AccessDecision {
+    let denial = rules.denial_to_store(topic, false, is_timer);
+    let verdict = denial.unwrap_or_else(|| rules.publish(topic));
+    let mut reason = verdict.reason();
+    for (action, denial) in rules.denied_features(topic) {
+        reason += &format!("; `{action}` is {}", denial.reason());
+    }
+    AccessDecision {
+        is_allowed: verdict.is_allowed,
+        line: verdict.line,
+        is_exact,
+        reason,
+    }
+}
+
 impl Operator {
     /// Describes the ban of a user, of a client id, or of the user of that client's session.
     async fn ban_of(&self, who: PublisherIdentity<'_>) -> Option<String> {
@@ -148,9 +165,9 @@ impl Operator {
     /// A description of the problem: the topic is invalid, the client does not exist, or no node
     /// that knows it answered.
     pub async fn ruling(&self, topic: &str, who: PublisherIdentity<'_>) -> Result<AccessDecision, String> {
-        let topic = self.final_topic(topic);
+        let is_timer = self.final_topic(topic) != topic;
         let node = &self.node;
-        let name = TopicName::parse(topic.into()).map_err(|error| error.to_string())?;
+        let name = TopicName::parse(self.final_topic(topic).into()).map_err(|error| error.to_string())?;
         if let Some(reason) = self.ban_of(who).await {
             return Ok(AccessDecision::exact(false, &reason));
         }
@@ -194,13 +211,7 @@ impl Operator {
         let Some(permissions) = node.authenticator.permissions(&principal) else {
             return Ok(AccessDecision::exact(true, NO_RULES));
         };
-        let verdict = permissions.publish(&name);
-        Ok(AccessDecision {
-            is_allowed: verdict.is_allowed,
-            line: verdict.line,
-            is_exact,
-            reason: verdict.reason(),
-        })
+        Ok(decision(&permissions, &name, is_timer, is_exact))
     }
 
     /// Lists the destinations of a message published on this node.
