@@ -96,6 +96,8 @@ listeners:
 ## @extra listeners.NAME.tls.clientCa.crlKey Key in that secret with revocation lists. Default: none
 ## @extra listeners.NAME.tls.clientCa.optional Whether clients without a certificate can authenticate in another way, such as a password. Default: false
 ## @extra listeners.NAME.tls.clientCa.strict Whether a client's chain has to end at a valid root CA in that secret, as in Mosquitto. Default: false
+## @extra listeners.NAME.tls.clientCa.allowExpired Whether expired certificates are accepted, with the mark `expired` for access rules. Default: false
+## @extra listeners.NAME.tls.clientCa.clientId Name in a certificate that is the client id, such as `common-name`. Default: `config.auth.certificate_client_id`
 ## @extra listeners.NAME.allowFrom Peers (as in a NetworkPolicy) that may connect. Default: pods of the namespace; everybody for `LoadBalancer`, `NodePort` and an Ingress
 ## @extra listeners.NAME.service.enabled Whether the listener has a service. Default: true
 ## @extra listeners.NAME.service.type `ClusterIP`, `LoadBalancer` or `NodePort`

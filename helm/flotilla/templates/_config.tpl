@@ -31,6 +31,8 @@
 {{- $_ := set $table "client_ca" (printf "/etc/flotilla/client-ca/%s/%s" .name (default "ca.crt" .tls.clientCa.key)) -}}
 {{- if .tls.clientCa.optional -}}{{- $_ := set $table "client_certificate" "optional" -}}{{- end -}}
 {{- if .tls.clientCa.strict -}}{{- $_ := set $table "client_ca_strict" true -}}{{- end -}}
+{{- if .tls.clientCa.allowExpired -}}{{- $_ := set $table "allow_expired_certificates" true -}}{{- end -}}
+{{- with .tls.clientCa.clientId -}}{{- $_ := set $table "certificate_client_id" . -}}{{- end -}}
 {{- with .tls.clientCa.crlKey -}}{{- $_ := set $table "client_crl" (printf "/etc/flotilla/client-ca/%s/%s" $table.name .) -}}{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -9,7 +9,7 @@ listeners:
   devices:
     protocol: tls
     port: 8885
-    tls: {existingSecret: server, clientCa: {existingSecret: devices, crlKey: revoked.pem, optional: true, strict: true}}
+    tls: {existingSecret: server, clientCa: {existingSecret: devices, crlKey: revoked.pem, optional: true, strict: true, allowExpired: true, clientId: dns}}
 auth:
   passwords: {existingSecret: people}
   jwt: {existingSecret: issuer, keys: [old, new]}
