@@ -597,3 +597,17 @@ async fn response_topics_follow_the_prefixes_of_a_bridge_with_many_filters() -> 
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_keys_of_two_senders_cross_a_bridge_as_two_messages() -> Result<()> {
+    let cloud = node("")?;
+    let remote = cloud.mqtt_addr();
+    let mut there = watcher(remote, "out/#").await?;
+    let site = node_with(&format!("kind = 'mqtt'\nurl = '{remote}'\nfrom = ['out/#']"))?;
+    for sender in ["ida", "ida", "max"] {
+        let message = Message::new("out/1", sender).user_property("idempotency-key", "1");
+        publish(site.mqtt_addr(), sender, [message]).await?;
+    }
+    expect(&mut there, "out/1", "ida", false).await?;
+    expect(&mut there, "out/1", "max", false).await
+}

@@ -83,6 +83,22 @@ async fn repeats_of_a_key_are_one_message_at_any_node_and_after_a_crash() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn repeats_are_one_message_in_streams_and_integrations() -> Result<()> {
+    let copies = "[integrations.out]\nkind = 'republish'\nfrom = ['doors/1']\ntopic = 'copies'\n";
+    let broker = Broker::with_config(copies)?;
+    ctl(broker.admin_addr(), "streams declare log doors/1", "")?;
+    let mut copies = subscriber(broker.mqtt_addr(), ConnectOptions::v5("copies"), "copies").await?;
+    let mut app = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("app")).await?;
+    for command in ["open", "open", "close", "open", "end"] {
+        ensure!(!app.publish(keyed("doors/1", command, command)).await?.is_error());
+    }
+    app.subscribe_from("$stream/log/doors/1", 1, Some("earliest"))
+        .await?;
+    expect_payloads(&mut app, &["open", "close", "end"]).await?;
+    expect_payloads(&mut copies, &["open", "close", "end"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn messages_with_and_without_keys_keep_their_order() -> Result<()> {
     let broker = Broker::with_config(CONFIG)?;
     let mut door = subscriber(broker.mqtt_addr(), ConnectOptions::v5("door"), "doors/1").await?;

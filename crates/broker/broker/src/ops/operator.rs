@@ -48,6 +48,7 @@ pub use crate::observe::top::TOP_MINUTES_MAX;
 pub use crate::observe::trace::Subject;
 pub use crate::ops::rebalance::Share;
 pub use crate::ops::receipt::beginning;
+pub use crate::routing::sender_properties::replace as replace_user_properties;
 pub use places::WaitingPlace;
 pub use publish::{NewMessage, Outcome, Published, RESTORING_PUBLISHER};
 pub use receipts::{ReceiptTally, ReceiverState};

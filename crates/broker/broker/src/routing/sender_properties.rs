@@ -80,7 +80,7 @@ impl SenderProperties {
 }
 
 /// Removes the user properties with these names, and adds those that have a value.
-pub(crate) fn replace(publication: &mut Publication, new: &[(&str, Option<&str>)]) {
+pub fn replace(publication: &mut Publication, new: &[(&str, Option<&str>)]) {
     let mut properties = publication.properties();
     let pairs = &mut properties.user_properties;
     // Some receivers turn properties into headers, whose names have no case.

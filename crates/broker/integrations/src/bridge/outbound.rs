@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use broker::operator::Operator;
+use broker::operator::{KEY_PROPERTY, Operator, replace_user_properties};
 use flotilla_client::net::{Accepted, Connection, describe};
 use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 use parking_lot::Mutex;
@@ -142,7 +142,12 @@ impl<'a> Outbound<'a> {
             QoS::AtMostOnce => None,
             _ => PacketId::new(place as u16 + 1),
         };
-        let publication = Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload);
+        let mut publication =
+            Publication::with_properties(topic, stored.properties.clone(), expiry_s, payload);
+        // The remote broker would take the keys of all senders for those of the bridge.
+        if publication.has_user_property(KEY_PROPERTY) {
+            replace_user_properties(&mut publication, &[(KEY_PROPERTY, None)]);
+        }
         if self.settings.topics.may_loop
             && let Some(echoes) = &mut self.mirror.lock().link.echoes
             && self.settings.topics.subscriptions_for(publication.topic()) > 0
