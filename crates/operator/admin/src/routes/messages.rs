@@ -228,7 +228,9 @@ async fn expect_reply(
     let topic = topic
         .ok_or_else(|| AdminError::invalid("`reply_wait_ms` needs a `response_topic` other than `topic`"))?;
     TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
-    let takes_uncorrelated = message.correlation_data.is_none();
+    // A token that may only publish must not get to read whatever else arrives on the topic.
+    let takes_uncorrelated =
+        message.correlation_data.is_none() && !matches!(granted.role, api::Role::Publish);
     let correlation = message
         .correlation_data
         .get_or_insert_with(|| match &message.idempotency_key {
