@@ -44,30 +44,19 @@ impl Limits {
     }
 
     fn with(&self, kind: &ClientKind) -> Self {
-        Self {
-            publish_messages_per_second_max: kind
-                .publish_messages_per_second_max
-                .unwrap_or(self.publish_messages_per_second_max),
-            publish_bytes_per_second_max: kind
-                .publish_bytes_per_second_max
-                .unwrap_or(self.publish_bytes_per_second_max),
-            deliver_messages_per_second_max: kind
-                .deliver_messages_per_second_max
-                .unwrap_or(self.deliver_messages_per_second_max),
-            deliver_bytes_per_second_max: kind
-                .deliver_bytes_per_second_max
-                .unwrap_or(self.deliver_bytes_per_second_max),
-            subscriptions_per_client_max: kind
-                .subscriptions_per_client_max
-                .unwrap_or(self.subscriptions_per_client_max),
-            connections_per_user_max: kind
-                .connections_per_user_max
-                .unwrap_or(self.connections_per_user_max),
-            sessions_per_user_max: kind.sessions_per_user_max.unwrap_or(self.sessions_per_user_max),
+        let mut own = Self {
             session_expiry_max: kind.session_expiry_max.or(self.session_expiry_max),
             kinds: BTreeMap::new(),
             ..*self
+        };
+        macro_rules! take {
+            ($($key:ident),*) => { $(own.$key = kind.$key.unwrap_or(own.$key);)* };
         }
+        take!(publish_messages_per_second_max, publish_bytes_per_second_max);
+        take!(deliver_messages_per_second_max, deliver_bytes_per_second_max);
+        take!(connections_per_user_max, sessions_per_user_max);
+        take!(subscriptions_per_client_max);
+        own
     }
 
     pub(super) fn check_kinds(&self, listeners: &[Listener], problems: &mut Vec<Problem>) {

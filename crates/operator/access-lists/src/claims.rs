@@ -23,16 +23,15 @@ pub(crate) fn check(user: &UserRequest) -> anyhow::Result<()> {
         changes.len().max(user.delete_claims.len()) <= CLAIMS_MAX && user.given_count() <= VALUES_MAX,
         refusal::TOO_MANY_VALUES
     );
-    for ClaimChange {
-        name, added, removed, ..
-    } in &changes
-    {
+    for change in &changes {
+        let name = &change.name;
         check_text("name of a claim", name, NAME_BYTES_MAX)?;
         ensure!(
             !name.contains(['=', '}']),
             "no rule can name the claim {name:?}: leave out `=` and `}}`"
         );
-        for value in added.iter().map(|added| &added.value).chain(removed) {
+        let added = change.added.iter().map(|added| &added.value);
+        for value in added.chain(&change.removed) {
             check_text("value of a claim", value, VALUE_BYTES_MAX)?;
             ensure!(
                 fits_level(value),

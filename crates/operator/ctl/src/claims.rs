@@ -38,9 +38,8 @@ pub(super) fn run(ctl: &Ctl<'_>, command: &ClaimsCommand) -> anyhow::Result<Exit
     let mut change = UserRequest::default();
     let user = match command {
         ClaimsCommand::Add(Values { user, claim, values }) => {
-            change
-                .add_claims
-                .insert(claim.clone(), ClaimValues::List(values.clone()));
+            let values = ClaimValues::List(values.clone());
+            change.add_claims.insert(claim.clone(), values);
             user
         }
         ClaimsCommand::Remove(Values { user, claim, values }) => {

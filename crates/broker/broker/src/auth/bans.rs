@@ -19,10 +19,8 @@ pub(crate) fn of_connection(
         let fingerprint = origin.certificate.as_ref()?.fingerprint.as_ref()?;
         let now_ms = cluster.clock().now_ms();
         cluster.read_access(|state| {
-            state
-                .bans()
-                .get(BanKind::Fingerprint, fingerprint, now_ms)
-                .map(describe)
+            let ban = state.bans().get(BanKind::Fingerprint, fingerprint, now_ms);
+            ban.map(describe)
         })
     })
 }

@@ -186,10 +186,8 @@ impl<'a, S: Stream> PendingConnection<'a, S> {
         let client = self.client_id(&access, &handshake)?;
         self.tenant.clone_from(&access.tenant);
         self.check_bans(access.user(), Some(&client))?;
-        let expiry_max = self
-            .node
-            .limits_of(&access.login.principal)
-            .session_expiry_max_s();
+        let principal = &access.login.principal;
+        let expiry_max = self.node.limits_of(principal).session_expiry_max_s();
         handshake.limit_session_expiry(expiry_max);
         let will = match connect.will.take() {
             Some(will) => Box::pin(self.check_will(&will, &handshake, &access, &client)).await?,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use cluster::proto::{self, ShardCommand, Size, Tracking, shard_command::Command};
-use cluster::{NodeId, ShardId, fault};
+use cluster::{Clock, NodeId, ShardId, fault};
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use smallvec::SmallVec;

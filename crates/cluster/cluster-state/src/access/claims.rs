@@ -96,12 +96,10 @@ impl Claims {
             }
             if one.removes_others {
                 let kept: BTreeSet<&str> = one.added.iter().map(|added| &*added.value).collect();
-                for (value, _) in claim
-                    .to_vec()
-                    .iter()
-                    .filter(|(value, _)| !kept.contains(&**value))
-                {
-                    self.take(user, &claim, value);
+                for (value, _) in claim.to_vec() {
+                    if !kept.contains(&*value) {
+                        self.take(user, &claim, &value);
+                    }
                 }
             }
         }

@@ -146,10 +146,8 @@ impl Lists {
         }
         change.request = rand::random();
         let claims = change.users.iter_mut().flat_map(|user| &mut user.claims);
-        for since_ms in claims
-            .flat_map(|claim| &mut claim.added)
-            .flat_map(|added| &mut added.since_ms)
-        {
+        let added = claims.flat_map(|claim| &mut claim.added);
+        for since_ms in added.flat_map(|added| &mut added.since_ms) {
             *since_ms = self.cluster.clock().time_of(Date::from_unix_ms(*since_ms));
         }
         self.cluster

@@ -426,11 +426,8 @@ impl Gate {
         let principal = &accepted.principal;
         let rule = self.auth.client_ids;
         let is_known = |name: &str| self.is_user(name);
-        let is_permitted = match self
-            .auth
-            .certificate_client_id
-            .zip(principal.certificate.as_deref())
-        {
+        let certificate = principal.certificate.as_deref();
+        let is_permitted = match self.auth.certificate_client_id.zip(certificate) {
             Some((source, certificate)) => certificate.name(source) == Some(&principal.client_id),
             None => rule.permits(principal.user.as_deref(), &principal.client_id, is_known),
         };

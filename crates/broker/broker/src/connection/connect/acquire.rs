@@ -552,10 +552,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         } = connect;
         let cluster = &self.node.cluster;
         let queues = &self.live.session;
-        let expiry_max = self
-            .node
-            .limits_of(&access.login.principal)
-            .session_expiry_max_s();
+        let principal = &access.login.principal;
+        let expiry_max = self.node.limits_of(principal).session_expiry_max_s();
 
         proto::Connect {
             client: client.to_string(),

@@ -14,9 +14,9 @@ use mqtt_session::ProtocolError;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::authorization::author_of;
 use super::order::{UNRELEASED_BYTES_MAX, inbound_command, outbox_number, release_command};
 use super::{PendingPublish, Publishing};
-use crate::auth::author;
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
 use crate::connection::{Client, End};
@@ -221,22 +221,11 @@ impl Publishing {
         self.order.note_unreleased(packet_id, topic, self.has_released());
         self.follows_backlog(&handle.node, &publish.message);
         let mut publication = publish.position.stamp(publish.stored(handle.client()));
-        let (cluster, access) = (&handle.node.cluster, &client.access);
-        if cluster.has_claims() {
-            // The client could otherwise withhold its PUBREL until it has lost a value.
-            let seen = access
-                .tenant
-                .as_ref()
-                .and_then(|tenant| tenant.leave_topic(topic));
-            let seen = seen.as_ref().unwrap_or(topic);
-            let retain = publish.message.retain;
-            publication.author = author::of_owner(
-                cluster,
-                &access.login.principal,
-                seen,
-                publish.message.qos,
-                retain,
-            );
+        // The client could otherwise withhold its PUBREL until it has lost a value.
+        if handle.node.cluster.has_claims() {
+            let tenant = client.access.tenant.as_ref();
+            let seen = tenant.and_then(|tenant| tenant.leave_topic(topic));
+            publication.author = author_of(client, seen.as_ref().unwrap_or(topic), &publish.message);
         }
         let size = Size::new(publish.message.uncharged_bytes() as u64, 0);
         charge_routed(&handle.node.cluster, size);

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use access::rules::Verdict;
 use admission::Priority;
-use cluster::proto::Timer;
+use cluster::proto::Author;
 use config::DenyAction;
 use mqtt_codec::ProtocolVersion;
+use mqtt_topic::TopicName;
 
 use super::answers::{acknowledge, fail, refuse};
 use super::{PendingPublish, Publishing, keyed};
@@ -49,7 +50,10 @@ impl Publishing {
             .take_timer(client.id(), &mut publish.message.publication)
         {
             Ok(None) => {}
-            Ok(Some(timer)) => set_timer(client, &mut publish.message, timer),
+            Ok(Some(mut timer)) => {
+                timer.author = author_of(client, publish.message.publication.topic(), &publish.message);
+                publish.message.timer = Some(timer);
+            }
             Err(reason) => return refuse_timer(client, &publish, reason),
         }
         let topic = publish.message.publication.topic();
@@ -140,11 +144,9 @@ fn question(client: &Client, publish: &PendingPublish, priority: Priority) -> Qu
 
 fn denial_to_store(client: &Client, publish: &PendingPublish) -> Option<Verdict> {
     let message = &publish.message;
-    client.access.denial_to_store(
-        message.publication.topic(),
-        message.retain,
-        message.timer.is_some(),
-    )
+    let is_timer = message.timer.is_some();
+    let topic = message.publication.topic();
+    client.access.denial_to_store(topic, message.retain, is_timer)
 }
 
 /// Whether the client would take a denied message for delivered.
@@ -185,19 +187,12 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: PendingPublish) 
     operation.hold_message(has_own_answer);
 }
 
-/// Gives a message its timer, with an author if a removed value may have to stop it.
-#[cold]
-fn set_timer(client: &Client, message: &mut LiveMessage, mut timer: Box<Timer>) {
+/// The author of a message that is published later, if a removed value may have to stop it.
+/// `topic` is in the tenant's view.
+pub(super) fn author_of(client: &Client, topic: &TopicName, message: &LiveMessage) -> Option<Box<Author>> {
+    let cluster = &client.node.cluster;
     let principal = &client.access.login.principal;
-    let topic = message.publication.topic();
-    timer.author = author::of_owner(
-        &client.node.cluster,
-        principal,
-        topic,
-        message.qos,
-        message.retain,
-    );
-    message.timer = Some(timer);
+    author::of_owner(cluster, principal, topic, message.qos, message.retain)
 }
 
 #[cold]

@@ -104,10 +104,8 @@ impl Publishing {
     /// batch.
     pub(super) fn gathers_batch(&self) -> bool {
         let pending = &self.work.pending;
-        (self.has_retained_batch()
-            || pending
-                .front()
-                .is_some_and(|first| first.message.retain || first.key.is_some()))
+        let is_batched = |first: &PendingPublish| first.message.retain || first.key.is_some();
+        (self.has_retained_batch() || pending.front().is_some_and(is_batched))
             && pending.len() < GATHERED_MAX
             && total_bytes(pending.iter()) < GATHERED_BYTES_MAX
     }

@@ -89,18 +89,14 @@ impl SessionQuota {
 
     /// Whether a user may have one more session. Concurrent CONNECTs do not see each other.
     pub(super) async fn admits_user(&self, cluster: &Cluster, user: &str, max: u32) -> bool {
-        let measure = Measure {
-            kind: Kind::UserSessions.into(),
-            ..Measure::sessions(user)
-        };
+        let mut measure = Measure::sessions(user);
+        measure.set_kind(Kind::UserSessions);
         let max = sessions(max.into());
         let quota = Quota { measure, max };
-        if !self.usage.has_spare(cluster, &quota, sessions(1))
-            && !self.usage.refresh(cluster, &quota.measure, Duration::ZERO)
-        {
-            self.usage
-                .count(cluster, std::slice::from_ref(&quota.measure))
-                .await;
+        let usage = &self.usage;
+        let has_spare = usage.has_spare(cluster, &quota, sessions(1));
+        if !has_spare && !usage.refresh(cluster, &quota.measure, Duration::ZERO) {
+            usage.count(cluster, std::slice::from_ref(&quota.measure)).await;
         }
         self.admits(cluster, &quota, 0)
     }

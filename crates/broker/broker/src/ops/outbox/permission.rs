@@ -7,7 +7,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use access::Principal;
-use cluster::proto::{Author, Publication};
+use cluster::proto::{Author, Publication, Timer};
 use cluster::{OutboxKind, OutboxMessage, RefusalKind};
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
@@ -36,19 +36,21 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         // The rules were checked when these were published.
         OutboxKind::Shared(_) | OutboxKind::Keyed(_) => return true,
         OutboxKind::Fired(timer) if !may_fire(node, &stored.publisher, &timer.user) => return false,
-        OutboxKind::Fired(timer) => (timer.author.as_deref(), Some(timer)),
+        OutboxKind::Fired(timer) => (timer.author.as_deref(), Some(&**timer)),
     };
     let auth = &node.config.auth;
     let is_decided = match (author, timer) {
         (Some(author), _) => author::is_allowed_by_acl(author),
-        (None, Some(timer)) => !has_stored_claims(node, &timer.user),
+        (None, Some(timer)) => !has_claims(node, &timer.user),
         // A released QoS 2 message was checked at its PUBLISH, with an `acl` that is not known
         // here.
         (None, None) => stored.qos == 2 && (auth.has_tokens() || auth.http.url.is_some()),
     };
-    if is_decided || !node.authenticator.has_rules() {
-        return true;
-    }
+    is_decided || !node.authenticator.has_rules() || check_rules(node, stored, author, timer)
+}
+
+/// Whether the rules allow a message. Reports a denial.
+fn check_rules(node: &Node, stored: &Publication, author: Option<&Author>, timer: Option<&Timer>) -> bool {
     let Ok(topic) = TopicName::parse(stored.topic.as_str().into()) else {
         return true;
     };
@@ -67,8 +69,13 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         }
         // Without a stored principal, only the user name and the client id are known.
         None => {
-            let named = timer.map(|timer| &*timer.user).or(author.map(Author::user));
-            let Some((user, is_verified)) = user_of(node, stored, named, timer.is_some()) else {
+            let verified = match timer {
+                Some(timer) => Some(&*timer.user),
+                None => author.map(Author::user).filter(|user| has_claims(node, user)),
+            };
+            // Without a session, the message is recent enough that the rules have not changed.
+            let of_session = || Some(node.cluster.sessions().session_info(&stored.publisher)?.user);
+            let Some(user) = verified.map(str::to_owned).or_else(of_session) else {
                 return true;
             };
             let nobody = Principal {
@@ -79,8 +86,9 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
                 user: Some(user).filter(|user| !user.is_empty()),
                 ..nobody.clone()
             };
+            // A session's user name may be unverified, so check the anonymous client as well.
             let might = |who| authenticator.might_publish(who, &topic);
-            (might(&user) || (!is_verified && might(&nobody)), user)
+            (might(&user) || (verified.is_none() && might(&nobody)), user)
         }
     };
     if !is_allowed {
@@ -90,21 +98,9 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     is_allowed
 }
 
-fn has_stored_claims(node: &Node, user: &str) -> bool {
-    node.cluster.has_claims()
-        && node
-            .cluster
-            .read_access(|state| !state.claims().of(user).is_empty())
-}
-
-/// The user of a message without a stored principal, and whether that name is verified. Without a
-/// session, the message is recent enough that the rules have not changed, but values may have.
-fn user_of(node: &Node, stored: &Publication, named: Option<&str>, is_timer: bool) -> Option<(String, bool)> {
-    if let Some(user) = named.filter(|user| is_timer || has_stored_claims(node, user)) {
-        return Some((user.to_owned(), true));
-    }
-    let session = node.cluster.sessions().session_info(&stored.publisher)?;
-    Some((session.user, false))
+fn has_claims(node: &Node, user: &str) -> bool {
+    let cluster = &node.cluster;
+    cluster.has_claims() && cluster.read_access(|state| !state.claims().of(user).is_empty())
 }
 
 /// Whether messages have to wait for the node's lease. Without it, the node may not know of a

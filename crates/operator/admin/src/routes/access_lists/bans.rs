@@ -26,16 +26,11 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     lists.cluster.read_access(|state| {
         let bans = state.bans().after(&query.after, now_ms);
         let total = state.bans().count(now_ms);
-        page(
-            bans,
-            total,
-            query,
-            |_, ban| {
-                let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
-                matches.then(|| ban_view(ban, &lists.cluster.clock(), now_ms))
-            },
-            |_| 0,
-        )
+        let select = |_: &str, ban: &Ban| {
+            let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
+            matches.then(|| ban_view(ban, &lists.cluster.clock(), now_ms))
+        };
+        page(bans, total, query, select, |_| 0)
     })
 }
 

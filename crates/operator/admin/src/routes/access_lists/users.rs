@@ -66,17 +66,13 @@ pub(super) fn list(lists: &Lists, prefix: &str, query: &ListQuery) -> UserPage {
                 Box::new(holders.filter_map(|name| Some((name, users.get(name)?))))
             }
         };
-        let page = page(
-            candidates,
-            total,
-            query,
-            |name, user| {
-                let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
-                (is_member && name.contains(&query.filter))
-                    .then(|| user_view(lists, state, name, user, query.hashes))
-            },
-            |user| user.claims.values().map(BTreeMap::len).sum(),
-        );
+        let select = |name: &str, user: &User| {
+            let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
+            (is_member && name.contains(&query.filter))
+                .then(|| user_view(lists, state, name, user, query.hashes))
+        };
+        let values = |user: &UserView| -> usize { user.claims.values().map(BTreeMap::len).sum() };
+        let page = page(candidates, total, query, select, values);
         UserPage {
             enabled: state.has_passwords(),
             page,
@@ -212,11 +208,8 @@ async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool
 fn describe(change: &ClaimChange) -> String {
     let sign = if change.removes_others { '=' } else { '+' };
     let added = change.added.iter().map(|added| format!(" {sign}{}", added.value));
-    let values = change
-        .removed
-        .iter()
-        .map(|value| format!(" -{value}"))
-        .chain(added);
+    let removed = change.removed.iter().map(|value| format!(" -{value}"));
+    let values = removed.chain(added);
     format!("{}:{}", change.name, values.take(AUDITED_MAX).collect::<String>())
 }
 
@@ -283,18 +276,13 @@ pub(crate) async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json
     Json(lists.cluster.read_access(|state| {
         let groups = state.users().groups_after(&query.after);
         let total = state.users().group_count();
-        page(
-            groups,
-            total,
-            &query,
-            |name, members| {
-                name.contains(&query.filter).then(|| GroupView {
-                    name: name.to_owned(),
-                    members,
-                })
-            },
-            |_| 0,
-        )
+        let select = |name: &str, members| {
+            name.contains(&query.filter).then(|| GroupView {
+                name: name.to_owned(),
+                members,
+            })
+        };
+        page(groups, total, &query, select, |_| 0)
     }))
 }
 
@@ -311,10 +299,8 @@ fn user_view(lists: &Lists, state: &AccessState, name: &str, user: &User, with_h
     let clock = lists.cluster.clock();
     let dated = |(value, since_ms)| (value, clock.date_of(since_ms).unix_ms());
     let claim = |claim: &ClaimValues| {
-        (
-            claim.name().to_owned(),
-            claim.to_vec().into_iter().map(dated).collect(),
-        )
+        let values = claim.to_vec().into_iter().map(dated).collect();
+        (claim.name().to_owned(), values)
     };
     UserView {
         name: name.to_owned(),
