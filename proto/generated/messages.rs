@@ -5528,7 +5528,7 @@ pub mod session_part {
         #[prost(message, tag = "1")]
         Session(super::RestoreSession),
         #[prost(message, tag = "2")]
-        Message(super::RestoreMessage),
+        Message(::prost::alloc::boxed::Box<super::RestoreMessage>),
     }
 }
 /// Asks a shard's leader to store those of these messages that the shard lacks. So nodes that want

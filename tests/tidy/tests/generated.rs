@@ -22,6 +22,7 @@ fn generated_code_matches_the_proto_files() -> Result<()> {
         .boxed(".flotilla.v1.Timer.author")
         .boxed(".flotilla.v1.Publication.author")
         .boxed(".flotilla.v1.RestoreSession.will")
+        .boxed(".flotilla.v1.SessionPart.part.message")
         .boxed(".flotilla.v1.NodeSettings.messages")
         .boxed(".flotilla.v1.Publication.timer")
         .boxed(".flotilla.v1.Publication.original")

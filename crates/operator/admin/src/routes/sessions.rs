@@ -199,7 +199,7 @@ fn part_of(item: SessionLine, line: Option<SavedLine>, now_ms: u64) -> Result<Se
             line,
             ..RestoreSession::default()
         }),
-        SessionLine::Message(message) => Part::Message(message_of(message, line, now_ms)?),
+        SessionLine::Message(message) => Part::Message(Box::new(message_of(message, line, now_ms)?)),
     };
     Ok(SessionPart { part: Some(part) })
 }
@@ -390,7 +390,7 @@ mod tests {
             missed_at_end: 4,
             ..RestoreSession::default()
         });
-        let message = Part::Message(RestoreMessage {
+        let message = Part::Message(Box::new(RestoreMessage {
             digest: Default::default(),
             tracking: 0,
             limits: None,
@@ -415,7 +415,7 @@ mod tests {
             is_reported: true,
             backup: 0,
             line: None,
-        });
+        }));
         for part in [session, message] {
             let text = serde_json::to_string(&line_of(part.clone(), 1000)).unwrap();
             let line = serde_json::from_str(&text).unwrap();

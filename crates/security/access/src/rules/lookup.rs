@@ -89,6 +89,9 @@ impl Lookups {
 
     /// Whether the client has the values of any topic of a filter that overlaps the rule's filter.
     pub(super) fn match_part(&self, filter: &str) -> bool {
+        if !filter.contains(['+', '#']) {
+            return self.match_all(filter);
+        }
         self.0.iter().all(|lookup| lookup.matches_part(filter))
     }
 

@@ -362,7 +362,6 @@ impl<S: Stream> PendingConnection<'_, S> {
     ) -> Result<Connected, Refusal> {
         let mut arrived_ms = self.arrival_by(self.node.clock.now_ms());
         let mut takes_over = self.close_previous(connect, arrived_ms).await?;
-        let handshake = &connect.handshake;
         // The new session counts towards the quota until the shard has answered.
         let mut reserved = None;
         let mut owner = self.known_owner(connect, arrived_ms);

@@ -193,7 +193,7 @@ impl Operator {
             }
             Some(Part::Message(message)) => {
                 let shard = self.node.cluster.shards().shard_of_client(&message.client);
-                let message = self.message(backup, message)?;
+                let message = self.message(backup, *message)?;
                 let publication = message.publication.iter();
                 let bytes = publication
                     .map(|one| one.payload.len() + one.properties.len())

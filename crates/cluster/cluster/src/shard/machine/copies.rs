@@ -63,7 +63,7 @@ impl Shard {
                 // A message that was acknowledged meanwhile has no body, and is skipped.
                 if let Some(message) = self.message_part(&place.client, copy, &mut entry)? {
                     bytes += message.encoded_len();
-                    parts.push(part(session_part::Part::Message(message)));
+                    parts.push(part(session_part::Part::Message(Box::new(message))));
                 }
             }
         }
