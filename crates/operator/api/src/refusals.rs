@@ -62,7 +62,7 @@ pub struct RefusalView {
     pub node: String,
     /// Seconds since the last occurrence.
     pub ago_s: u64,
-    /// Number of consecutive identical refusals, or of dropped messages.
+    /// Number of identical refusals, or of dropped messages.
     pub count: u64,
     /// Name of the kind.
     #[schema(required, value_type = RefusalKindName)]

@@ -2,12 +2,14 @@
 //! connections that the node closed. They contain no passwords, tokens or payloads.
 
 use std::cmp::Reverse;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use access::Certificate;
 use cluster::proto::{Refusal, RefusalQuery};
 use cluster::{Clock, RefusalKind, TenantKey};
 use fair_queue::FairQueue;
+use hash_maps::HashMap;
 use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
 
@@ -18,8 +20,6 @@ use crate::observe::refusal_page::RefusalPage;
 
 /// Maximum number of refusals kept of each kind. The tenant with the most loses its oldest.
 const REFUSALS_MAX: usize = 1000;
-/// Number of recent refusals that are searched for an equal one, whose count is then increased.
-const SEARCHED_MAX: usize = 16;
 /// Maximum length of a text from a client, in characters.
 const TEXT_MAX: usize = 256;
 
@@ -121,6 +121,8 @@ pub(crate) struct Refusals {
 struct Recent {
     /// Sorted by number, so that a tenant's newest refusal is its first.
     lines: FairQueue<TenantKey, Reverse<u64>, Refusal>,
+    /// The position of each refusal in `lines`, by its `key_of`.
+    positions: HashMap<u64, (TenantKey, Reverse<u64>)>,
     last_number: u64,
 }
 
@@ -142,24 +144,29 @@ impl Refusals {
         let list = &self.by_kind[refused.cause.kind as usize];
         let tenant = TenantKey::of(refused.claimed_tenant.as_deref().filter(|name| !name.is_empty()));
         let mut new = to_proto(refused, count, self.clock.now_ms());
-        let Recent { lines, last_number } = &mut *list.lock();
-        let found = lines
-            .line(tenant)
-            .take(SEARCHED_MAX)
-            .find_map(|(number, one)| is_repeated(one, &new).then_some(*number));
-        if let Some(equal) = found.and_then(|number| lines.remove(tenant, number)) {
-            new.count += equal.count;
+        let key = key_of(&new);
+        let recent = &mut *list.lock();
+        recent.last_number += 1;
+        let number = Reverse(recent.last_number);
+        if let Some((line, earlier)) = recent.positions.insert(key, (tenant, number)) {
+            new.count += recent.lines.remove(line, earlier).map_or(0, |equal| equal.count);
         }
-        *last_number += 1;
-        lines.insert(tenant, Reverse(*last_number), new);
-        if lines.len() > REFUSALS_MAX {
-            lines.drop_from_longest();
+        recent.lines.insert(tenant, number, new);
+        if recent.lines.len() > REFUSALS_MAX
+            && let Some(dropped) = recent.lines.drop_from_longest()
+        {
+            recent.positions.remove(&key_of(&dropped));
         }
     }
 
     pub(crate) fn forget(&self, is_forgotten: impl Fn(&Refusal) -> bool) {
         for list in &self.by_kind {
-            list.lock().lines.retain(|refusal| !is_forgotten(refusal));
+            let Recent { lines, positions, .. } = &mut *list.lock();
+            let all = lines.lengths().flat_map(|(tenant, _)| lines.line(tenant));
+            for (_, refusal) in all.filter(|(_, refusal)| is_forgotten(refusal)) {
+                positions.remove(&key_of(refusal));
+            }
+            lines.retain(|refusal| !is_forgotten(refusal));
         }
     }
 
@@ -177,19 +184,17 @@ impl Refusals {
     }
 }
 
-fn is_repeated(old: &Refusal, new: &Refusal) -> bool {
-    fn texts(one: &Refusal) -> [&str; 7] {
-        [
-            &one.client,
-            &one.topic,
-            &one.user,
-            &one.address,
-            &one.listener,
-            &one.action,
-            &one.reason,
-        ]
-    }
-    (old.reason_code, old.rule_line) == (new.reason_code, new.rule_line) && texts(old) == texts(new)
+/// A hash that the repeats of a refusal share.
+fn key_of(one: &Refusal) -> u64 {
+    let client = (&one.tenant, &one.client, &one.user, &one.address, &one.listener);
+    let cause = (
+        &one.action,
+        &one.topic,
+        &one.reason,
+        one.reason_code,
+        one.rule_line,
+    );
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((client, cause))
 }
 
 fn to_proto(refused: Refused, count: u64, at_ms: u64) -> Refusal {
@@ -290,6 +295,33 @@ mod tests {
         let told: Vec<_> = all.iter().map(|one| (one.client.as_str(), one.count)).collect();
         assert_eq!(told, [("louder", 2000), ("loud", 2000), ("quiet", 1)]);
         assert_eq!(all[0].at_ms, 4000);
+    }
+
+    #[test]
+    fn retries_of_a_fleet_displace_nothing() {
+        let refusals = Refusals::new(Arc::new(Ticks::default()));
+        refusals.note(of("quiet"));
+        for attempt in 0..5000 {
+            refusals.note(of(&(attempt % 500).to_string()));
+        }
+        let all = refusals.newest(&query(u64::MAX)).items;
+        assert_eq!((all.len(), all[500].client.as_str()), (501, "quiet"));
+        assert!(all[..500].iter().all(|one| one.count == 10));
+    }
+
+    #[test]
+    fn dropped_and_forgotten_refusals_leave_no_position() {
+        let refusals = Refusals::new(Arc::new(Ticks::default()));
+        let positions = || {
+            refusals.by_kind[RefusalKind::Login as usize]
+                .lock()
+                .positions
+                .len()
+        };
+        (0..2 * REFUSALS_MAX).for_each(|number| refusals.note(of(&number.to_string())));
+        assert_eq!(positions(), REFUSALS_MAX);
+        refusals.forget(|one| one.client != "1500");
+        assert_eq!(positions(), 1);
     }
 
     #[test]
