@@ -34,4 +34,5 @@ pub use failure_domain::FailureDomain;
 pub use ids::{Epoch, Incarnation, LogIndex, NodeId, ShardId};
 pub use lineage::{lineage, recovered_cluster_id};
 pub use refusal_kind::RefusalKind;
+pub use session_query::has_part;
 pub use v1::*;

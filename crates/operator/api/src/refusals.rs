@@ -13,7 +13,8 @@ names!(RefusedAction: ["connect", "publish", "subscribe", "will", "deliver", "re
 #[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
 pub struct RefusalQuery {
-    /// Text that the client id, the user name or the address contains.
+    /// Text that the client id, user name, address or topic contains, in any letter case. Or an
+    /// address as in `address`.
     pub filter: String,
     /// Name of a kind, such as `tls`.
     #[param(value_type = Option<RefusalKindName>, inline)]
@@ -22,7 +23,7 @@ pub struct RefusalQuery {
     pub client: Option<String>,
     /// Exact user name.
     pub user: Option<String>,
-    /// Client address, without a port.
+    /// Client address or CIDR block. A port is ignored.
     pub address: Option<String>,
     /// Maximum number of items.
     #[param(minimum = 1, maximum = 1000, default = 100)]

@@ -1,6 +1,6 @@
 //! Blocks of IP addresses in CIDR notation: `10.0.0.0/8`, `fd00::/8`, or a single address.
 
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -36,6 +36,19 @@ impl Cidr {
     /// than the address.
     pub fn around(address: IpAddr, prefix_len: u8) -> Option<Self> {
         IpNet::new(address.to_canonical(), prefix_len).ok().map(Self)
+    }
+
+    /// The block that an operator has searched for. An address may have its port, as lists show it.
+    pub fn of_search(text: &str) -> Result<Self, CidrError> {
+        match text.trim().parse::<SocketAddr>() {
+            Ok(address) => Ok(Self(address.ip().to_canonical().into())),
+            Err(_) => text.trim().parse(),
+        }
+    }
+
+    /// Whether all addresses of another block belong to this one.
+    pub fn covers(&self, other: Self) -> bool {
+        self.0.contains(&other.0)
     }
 
     /// A text that is the same for equal blocks: without host bits, and without a prefix length if

@@ -358,6 +358,27 @@ mod tests {
     }
 
     #[test]
+    fn a_search_finds_any_case_an_address_with_its_port_a_block_and_a_topic() {
+        let refusals = Refusals::new(Arc::new(Ticks::default()));
+        for (client, address, topic) in [("Door", "10.1.0.7", "site/Gate"), ("lamp", "fd00::7", "")] {
+            refusals.note(Refused {
+                address: address.to_owned(),
+                topic: topic.to_owned(),
+                ..of(client)
+            });
+        }
+        let found = |query| Vec::from_iter(refusals.newest(&query).items.into_iter().map(|one| one.client));
+        for part in ["dOOR", "gate", "10.1.0.7:50312", "10.1.0.0/16"] {
+            let part = part.to_owned();
+            assert_eq!(found(RefusalQuery { part, ..query(9) }), ["Door"]);
+        }
+        for address in ["fd00::7", "[fd00::7]:50312", "FD00::/8"] {
+            let address = Some(address.to_owned());
+            assert_eq!(found(RefusalQuery { address, ..query(9) }), ["lamp"]);
+        }
+    }
+
+    #[test]
     fn long_texts_from_clients_are_truncated() {
         let refusals = Refusals::new(Arc::new(Ticks::default()));
         refusals.note(of(&"ä".repeat(5000)));

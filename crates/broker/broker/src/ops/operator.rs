@@ -24,7 +24,7 @@ use std::sync::atomic::Ordering;
 
 use cluster::proto::{
     AlarmCondition, ClientSubscription, ConnectionFacts, NodeNumbers, NodeResources, Subscription,
-    SubscriptionQuery,
+    SubscriptionQuery, has_part,
 };
 use cluster::{Cluster, Date, Epoch, KickedBy, NodeId, ProposeError};
 use mqtt_codec::ProtocolVersion;
@@ -302,7 +302,7 @@ pub(crate) fn subscriptions(node: &Node, query: &SubscriptionQuery) -> Vec<Clien
     let router = &node.dispatcher.router;
     router.for_each_non_persistent(|filter, mailbox, grant| {
         let client: &str = &mailbox.client;
-        let is_wanted = client.contains(&query.client_part) && filter.contains(&query.filter_part);
+        let is_wanted = has_part(client, &query.client_part) && has_part(filter, &query.filter_part);
         if client.is_empty() || (client, filter) <= behind || !is_wanted {
             return;
         }

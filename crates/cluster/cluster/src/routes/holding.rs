@@ -11,7 +11,7 @@ use std::sync::Arc;
 use cluster_proto::keyed_routes_request::Request;
 use cluster_proto::{
     ChangeRoutes, Empty, FoundRoute, FoundRoutes, KeyedRoutesRequest, ListRoutes, ShardId, call_response,
-    failed::Reason,
+    failed::Reason, has_part,
 };
 use cluster_state::MetaState;
 use transport::Reply;
@@ -91,7 +91,7 @@ impl Routes {
             // A table may still have the last routes of a pattern that was removed.
             let pattern = patterns.of_filter(filter)?;
             let has_pattern = list.pattern.as_ref().is_none_or(|wanted| pattern.is(wanted));
-            (has_pattern && filter.contains(&list.part)).then(|| filter.to_owned())
+            (has_pattern && has_part(filter, &list.part)).then(|| filter.to_owned())
         };
         let (filters, next) = page_of(table.filters_after(&list.behind), list.limit as usize, wanted);
         drop(table);

@@ -44,8 +44,7 @@ export function clients(page, query, clientId) {
     latestSearch = search;
     const { user, address } = search;
     update(story, !items.some((one) => one.client_id === search.filter) && storyLink(search.filter));
-    // Refusals are found by any part of their address, but not by a CIDR block.
-    const filter = search.filter || (address?.includes('/') ? undefined : address);
+    const filter = search.filter || address;
     const found =
       (filter || user) && (await ask('refusals', { query: { filter, user, limit: 10 } }).catch(() => null));
     if (search === latestSearch) update(refused, found && refusalCard(found.items, filter || user));

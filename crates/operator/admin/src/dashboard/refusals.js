@@ -68,7 +68,7 @@ export function refusals(page, query) {
   const list = new List({
     path: 'refusals',
     limit: 200,
-    controls: [searchField('Client id, user or address', query.filter), kind, chips],
+    controls: [searchField('Client id, user, address or topic', query.filter), kind, chips],
     columns: COLUMNS,
     nothing: (isSearch) =>
       isSearch

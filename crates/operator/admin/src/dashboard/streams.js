@@ -100,7 +100,7 @@ function listPage(page, query) {
   function draw() {
     if (!known) return;
     const text = field.value.trim();
-    const found = (kind) => known.filter((one) => one.kind === kind && one.name.includes(text));
+    const found = (kind) => known.filter((one) => one.kind === kind && one.name.toUpperCase().includes(text.toUpperCase()));
     const noGroups = text
       ? empty('No group matches', null, 'search')
       : empty('No groups', prose('A persistent session starts one: `$share/NAME/FILTER`, QoS 1.'), 'streams');

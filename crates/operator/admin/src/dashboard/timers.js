@@ -9,10 +9,13 @@ import { mayWrite } from './live.js';
 import { preview } from './watch.js';
 import { empty, heading, iconButton, mono, searchField } from './widgets.js';
 
+/// A filter without wildcards also finds the topics below it.
+const withBranch = (filter) => (/^$|[+#]/.test(filter) ? filter : `${filter.replace(/\/$/, '')}/#`);
+
 export function timers(page, query) {
   const list = new List({
-    path: 'timers',
-    controls: searchField('Topic filter, such as alarms/#', query.filter),
+    request: ({ filter }) => ['timers', { filter: withBranch(filter) }],
+    controls: searchField('A branch or filter: alarms, +/door/#', query.filter),
     columns: [
       ['Topic', ({ topic }) => mono(topic), 'text'],
       ['Key', ({ key }) => key, 'soft text'],

@@ -96,10 +96,8 @@ async fn sessions_at(
     address: &str,
     limit: usize,
 ) -> Result<Page<SessionFacts>, AdminError> {
-    let block: Cidr = address
-        .trim()
-        .parse()
-        .map_err(|error| AdminError::Invalid(format!("`address`: {error}")))?;
+    let block =
+        Cidr::of_search(address).map_err(|error| AdminError::Invalid(format!("`address`: {error}")))?;
     let operator = this.operator()?;
     let ops = operator.cluster().ops();
     let search = ClientsAt {

@@ -47,7 +47,7 @@ pub(crate) async fn streams(
     let is_wanted = |stream: &Stream| {
         name.as_ref().is_none_or(|name| *name == stream.name)
             && query.kind.is_none_or(|kind| kind == kind_of(stream))
-            && stream.name.contains(&query.filter)
+            && cluster::proto::has_part(&stream.name, &query.filter)
             && scope.has_stream(stream)
     };
     let all = stream_status(&operator).await;

@@ -7,7 +7,7 @@ use cluster_proto::inspect::Question;
 use cluster_proto::inspected::Answer;
 use cluster_proto::{
     ClientSubscription, ConnectionFacts, Failed, Inspect, Inspected, Keepers, KeepersOf, SessionFacts,
-    SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason,
+    SessionOf, SessionQuery, ShardId, SubscriptionQuery, call_response, failed::Reason, has_part,
 };
 use cluster_state::{FORGOTTEN_AFTER_MS, SessionView, ShardState};
 use futures_util::future::BoxFuture;
@@ -296,7 +296,7 @@ fn add_subscriptions(
     found: &mut Inspected,
     room: &mut PageBudget,
 ) -> Option<()> {
-    if !client.contains(&query.client_part) {
+    if !has_part(client, &query.client_part) {
         return Some(());
     }
     let space = TopicSpace::new(&query.tenant).ok();
@@ -310,7 +310,7 @@ fn add_subscriptions(
         if room.is_full() {
             break;
         }
-        if (client, filter) <= behind || !filter.contains(&query.filter_part) {
+        if (client, filter) <= behind || !has_part(filter, &query.filter_part) {
             continue;
         }
         room.take(client.len() + filter.len() + 32);

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_proto::{FoundRoute, ListRoutes, NodeId, ShardId, ShareMember};
+use cluster_proto::{FoundRoute, ListRoutes, NodeId, ShardId, ShareMember, has_part};
 use cluster_state::meta::Destination;
 use futures_util::future::join_all;
 
@@ -44,7 +44,7 @@ impl Page<'_> {
             if let Some((last, _)) = names.last() {
                 behind.clone_from(last);
             }
-            let wanted = names.into_iter().filter(|(name, _)| name.contains(self.part));
+            let wanted = names.into_iter().filter(|(name, _)| has_part(name, self.part));
             found.extend(wanted.take(self.limit - found.len()));
             if is_last {
                 break;
@@ -215,7 +215,7 @@ impl Ops {
         let mut filters = 0;
         let mut last = String::new();
         while let Some((filter, member)) = members.next().await {
-            if !filter.contains(page.part) {
+            if !has_part(&filter, page.part) {
                 continue;
             }
             filters += usize::from(filter != last);

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use access::Cidr;
 use access_lists::bans;
 use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
-use cluster::proto::{Ban, BanKind, ChangeAccess, SessionQuery};
+use cluster::proto::{Ban, BanKind, ChangeAccess, SessionQuery, has_part};
 use cluster::{ClusterClock, DIGEST_PREFIX, shown_user};
 use tracing::info;
 
@@ -23,11 +24,16 @@ pub(crate) async fn bans(lists: Lists, Query(query): Query<ListQuery>) -> Json<L
 pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     let now_ms = lists.now_ms();
     let filter = shown_user(&query.filter);
+    let address = Cidr::of_search(&query.filter).ok();
     lists.cluster.read_access(|state| {
         let bans = state.bans().after(&query.after, now_ms);
         let total = state.bans().count(now_ms);
         let select = |_: &str, ban: &Ban| {
-            let matches = shown_value(ban).contains(&*filter) || ban.reason.contains(&query.filter);
+            let value = shown_value(ban);
+            let covers = |searched| value.parse().is_ok_and(|block: Cidr| block.covers(searched));
+            let matches = has_part(&value, &filter)
+                || has_part(&ban.reason, &query.filter)
+                || address.is_some_and(covers);
             matches.then(|| ban_view(ban, &lists.cluster.clock(), now_ms))
         };
         page(bans, total, query, select, |_| 0)

@@ -10,7 +10,7 @@ use axum::Extension;
 use axum::extract::{ConnectInfo, Path};
 use axum::response::NoContent;
 use cluster::access::{AccessState, ClaimValues, User, refusal};
-use cluster::proto::{ChangeAccess, ClaimChange};
+use cluster::proto::{ChangeAccess, ClaimChange, has_part};
 use cluster::shown_user;
 use tracing::info;
 
@@ -68,7 +68,7 @@ pub(super) fn list(lists: &Lists, prefix: &str, query: &ListQuery) -> UserPage {
         };
         let select = |name: &str, user: &User| {
             let is_member = query.group.is_empty() || user.groups().any(|group| group == query.group);
-            (is_member && name.contains(&query.filter))
+            (is_member && has_part(name, &query.filter))
                 .then(|| user_view(lists, state, name, user, query.hashes))
         };
         let values = |user: &UserView| -> usize { user.claims.values().map(BTreeMap::len).sum() };
@@ -277,7 +277,7 @@ pub(crate) async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json
         let groups = state.users().groups_after(&query.after);
         let total = state.users().group_count();
         let select = |name: &str, members| {
-            name.contains(&query.filter).then(|| GroupView {
+            has_part(name, &query.filter).then(|| GroupView {
                 name: name.to_owned(),
                 members,
             })
