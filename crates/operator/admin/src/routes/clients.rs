@@ -1,5 +1,7 @@
 //! API operations on clients: list them, show details, disconnect one, and delete offline sessions.
 
+use std::collections::BTreeSet;
+
 use access::Cidr;
 use api::{Behind, BehindQuery, ClientTraffic, LastDisconnect, SlowSubscriber};
 use api::{ClientCertificate, DeletedSessions, SessionIds, WillView};
@@ -109,10 +111,15 @@ async fn sessions_at(
     let mut clients = gathered.found;
     let next = end_page(&mut clients, limit, String::clone);
     let mut items = Vec::new();
+    let mut answering: BTreeSet<_> = (0..operator.cluster().shards().count()).collect();
     for some in clients.chunks(LOOKUPS_AT_ONCE) {
         for session in join_all(some.iter().map(|client| ops.session(client, 0))).await {
-            let session = session.map_err(silent_shard)?;
-            items.extend(session.map(|session| session.facts));
+            match session {
+                Ok(session) => items.extend(session.map(|session| session.facts)),
+                Err(ShardUnavailable(shard)) => {
+                    answering.remove(&shard.0);
+                }
+            }
         }
     }
     items.retain(|facts| {
@@ -121,8 +128,10 @@ async fn sessions_at(
     });
     let names = MemberNames::of(&operator);
     Ok(Page {
+        covers: this.covers(&operator, answering.len()),
         notes: names.silence_notes(gathered.missing, "its clients"),
-        ..this.page(&operator, items, next)
+        items,
+        next,
     })
 }
 
