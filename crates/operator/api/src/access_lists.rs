@@ -328,7 +328,7 @@ pub struct BanQuery {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Ban)]
 pub struct BanView {
-    /// `client`, `user`, `address`, or `tenant` for a suspension.
+    /// `client`, `user`, `address`, `token`, `fingerprint`, or `tenant` for a suspension.
     #[schema(value_type = BanKind)]
     pub kind: String,
     /// Client id, user name, tenant, address or CIDR block.
@@ -350,7 +350,7 @@ pub struct BanView {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct BanRequest {
-    /// `client`, `user`, `address`, or `tenant` for a suspension.
+    /// `client`, `user`, `address`, `token`, `fingerprint`, or `tenant` for a suspension.
     #[schema(value_type = BanKind)]
     #[param(value_type = BanKind, inline)]
     pub kind: String,
