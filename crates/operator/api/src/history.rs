@@ -124,12 +124,14 @@ impl From<Alarm> for SampledAlarm {
     }
 }
 
-/// A period in which an alarm was raised.
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+/// A period in which a problem raised an alarm.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct Incident {
-    /// The alarm.
+    /// The latest alarm.
     #[serde(flatten)]
     pub alarm: SampledAlarm,
+    /// Titles of the alarms that the problem raised before, by their names.
+    pub earlier: BTreeMap<String, String>,
     /// Time of the first sample with the alarm.
     pub since_ms: u64,
     /// Time of the first sample without the alarm. `None` while it lasts.

@@ -3,7 +3,7 @@
 use api::{Alarm, NodeNumbers, RoomState, RoomView, Severity};
 use cluster::{Room, Verdict};
 
-use super::alarm;
+use super::{about_node, alarm};
 
 /// The number of kinds of data that an alarm names.
 const USES_NAMED: usize = 3;
@@ -19,7 +19,8 @@ pub(crate) fn of_room(room: &Room, nodes: &[NodeNumbers]) -> Vec<Alarm> {
         for (resource, view) in [("disk", &resources.disk), ("memory", &resources.memory)] {
             alarms.extend(
                 view.as_ref()
-                    .and_then(|view| filling_alarm(&node.name, resource, view)),
+                    .and_then(|view| filling_alarm(&node.name, resource, view))
+                    .map(|alarm| about_node(alarm, &node.name)),
             );
         }
     }

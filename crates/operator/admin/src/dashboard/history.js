@@ -23,7 +23,26 @@ export function period(length) {
   const incidents = [...recorded.incidents, ...samples.flatMap(restarts)]
     .filter((incident) => (incident.until_ms ?? to) >= from)
     .sort((a, b) => b.since_ms - a.since_ms);
-  return { from, to, samples: withGaps(samples), incidents };
+  const bands = [...alarmPeriods(samples), ...samples.flatMap(restarts)];
+  return { from, to, samples: withGaps(samples), incidents, bands };
+}
+
+/// The periods in which each alarm was raised. An incident may span several.
+function alarmPeriods(samples) {
+  // Titles name the subject, but also contain numbers that change.
+  const keyOf = ({ name, title }) => `${name} ${title.replace(/(^| )\d+(?= |$)/g, '')}`;
+  const periods = [];
+  let open = [];
+  for (const { at_ms, alarms } of samples) {
+    for (const one of open) if (!alarms.map(keyOf).includes(keyOf(one))) one.until_ms = at_ms;
+    open = open.filter((one) => one.until_ms === null);
+    for (const alarm of alarms) {
+      if (open.map(keyOf).includes(keyOf(alarm))) continue;
+      open.push({ ...alarm, since_ms: at_ms, until_ms: null });
+      periods.push(open.at(-1));
+    }
+  }
+  return periods;
 }
 
 function restarts({ at_ms, nodes_restarted }) {

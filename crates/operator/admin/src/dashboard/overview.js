@@ -188,12 +188,18 @@ function alarmRow({ severity, title, text, runbook_url, page_url }) {
 
 function incidentList({ incidents, samples, to }) {
   if (incidents.length)
-    return incidents.map((incident) => alarmRow({ ...incident, text: duration(incident) }));
+    return incidents.map((incident) => alarmRow({ ...incident, text: duration(incident) + course(incident) }));
   return alarmRow({
     severity: 'fine',
     title: 'Nothing to report',
     text: `No alarm or restart was recorded since ${clock(samples[0]?.at_ms ?? to)}.`,
   });
+}
+
+/// The other alarms that the problem of an incident has raised.
+function course({ name, earlier = {} }) {
+  const titles = Object.keys(earlier).flatMap((other) => (other === name ? [] : earlier[other]));
+  return titles.length ? `. Earlier: ${titles.join('; ')}` : '';
 }
 
 function duration({ since_ms, until_ms }) {

@@ -13,8 +13,8 @@ const OUTAGES = ['member_down', 'no_cluster_leader', 'shard_without_leader', 'no
 const LEGEND_MAX = 3;
 
 /// Creates a chart. Each line has a `name`, a `colour`, and `value(sample)`, which returns undefined
-/// for a gap. `set` takes samples, incidents, and the period `from` and `to` in milliseconds.
-/// It shades outages, and the incidents for which `concerns` is true.
+/// for a gap. `set` takes samples, `bands` of alarms, and the period `from` and `to` in milliseconds.
+/// It shades outages, and the alarms for which `concerns` is true.
 /** @param {{title: string, lines: any[], concerns?: (incident) => boolean, format?: Function, base?: number}} chart */
 export function plot({ title, lines, concerns, format = short, base = 10 }) {
   let [data, pointerX] = [null, null];
@@ -58,7 +58,7 @@ export function plot({ title, lines, concerns, format = short, base = 10 }) {
   return {
     element,
     set(next) {
-      const incidents = next.incidents.filter((one) => OUTAGES.includes(one.name) || concerns?.(one));
+      const incidents = next.bands.filter((one) => OUTAGES.includes(one.name) || concerns?.(one));
       data = { ...next, incidents };
       update(legend, bandLegend(incidents));
       draw();

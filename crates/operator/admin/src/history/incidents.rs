@@ -1,8 +1,11 @@
 //! Joins the alarms of successive samples into incidents with a start and an end.
 
-use api::{Incident, SampledAlarm};
+use std::collections::BTreeMap;
+
+use api::{Incident, Sample, SampledAlarm};
 
 use super::Samples;
+use super::sample::ALARMS_MAX;
 
 /// Maximum number of incidents in a response. The newest ones are kept.
 const INCIDENTS_MAX: usize = 200;
@@ -10,42 +13,65 @@ const INCIDENTS_MAX: usize = 200;
 /// The incidents in these samples, newest first.
 pub(super) fn of(samples: &Samples) -> Vec<Incident> {
     let mut incidents = Vec::new();
-    let mut open = Vec::<Incident>::new();
+    let mut open = BTreeMap::<(&str, Vec<&str>), Incident>::new();
     for sample in samples {
-        let has_ended =
-            |incident: &mut Incident| !sample.alarms.iter().any(|alarm| is_same(alarm, &incident.alarm));
-        incidents.extend(open.extract_if(.., has_ended).map(|incident| Incident {
+        // The most severe alarm of a problem comes first in the sample, and replaces the others.
+        let alarms = sample.alarms.iter().rev();
+        let raised: BTreeMap<_, _> = alarms.map(|alarm| (problem_of(alarm), alarm)).collect();
+        let ended = open.extract_if(.., |problem, incident| {
+            !raised.contains_key(problem) && !may_hide(sample, &incident.alarm)
+        });
+        incidents.extend(ended.map(|(_, incident)| Incident {
             until_ms: Some(sample.at_ms),
             ..incident
         }));
-        for alarm in &sample.alarms {
-            if !open.iter().any(|incident| is_same(alarm, &incident.alarm)) {
-                open.push(Incident {
-                    alarm: alarm.clone(),
-                    since_ms: sample.at_ms,
-                    until_ms: None,
-                });
+        for (problem, alarm) in raised {
+            let incident = open.entry(problem).or_insert_with(|| Incident {
+                since_ms: sample.at_ms,
+                ..Incident::default()
+            });
+            let before = std::mem::replace(&mut incident.alarm, alarm.clone());
+            if before.name != alarm.name && incident.since_ms < sample.at_ms {
+                incident.earlier.insert(before.name, before.title);
             }
         }
     }
-    incidents.append(&mut open);
+    incidents.extend(open.into_values());
     incidents.sort_by_key(|incident| std::cmp::Reverse(incident.since_ms));
     incidents.truncate(INCIDENTS_MAX);
     incidents
 }
 
-/// Whether two alarms report the same condition. Titles name the node, but also contain numbers
-/// that change while the condition lasts.
-fn is_same(one: &SampledAlarm, other: &SampledAlarm) -> bool {
-    fn words(title: &str) -> impl Iterator<Item = &str> {
-        title.split(' ').filter(|word| word.parse::<u64>().is_err())
+/// The kind and the subject of the problem that an alarm reports. A problem may raise other alarms
+/// as it grows. Titles name the subject, but also contain numbers that change.
+fn problem_of(alarm: &SampledAlarm) -> (&str, Vec<&str>) {
+    let words = alarm.title.split(' ');
+    let page = vec![alarm.page_url.as_str()];
+    match alarm.name.as_str() {
+        "node_draining" | "node_stopping" | "member_sick" | "member_silent" | "member_down" => {
+            ("node", words.take(1).collect())
+        }
+        "shard_incomplete" | "shard_without_leader" => ("shards", Vec::new()),
+        "room_tight" | "cluster_full" => ("room", Vec::new()),
+        "no_room_to_lose_a_node" | "no_room_for_copies" => ("copies", Vec::new()),
+        "certificate_expires" | "certificate_unusable" => ("certificate", page),
+        "integration_retrying" | "integration_blocked" => ("integration", page),
+        name @ "room_filling" => (name, page),
+        name @ ("nodes_differ" | "settings_differ" | "group_without_backlog") => (name, Vec::new()),
+        name => (name, words.filter(|word| word.parse::<u64>().is_err()).collect()),
     }
-    one.name == other.name && words(&one.title).eq(words(&other.title))
+}
+
+/// Whether a sample may lack an alarm that still applies: its node is silent, or the sample is
+/// full of alarms that are at least as severe. "critical" sorts before "warning".
+fn may_hide(sample: &Sample, alarm: &SampledAlarm) -> bool {
+    let is_named = |node: &String| alarm.title.split([' ', ':']).any(|word| word == node);
+    let last = sample.alarms.get(ALARMS_MAX - 1);
+    sample.nodes_down.iter().any(is_named) || last.is_some_and(|last| last.severity <= alarm.severity)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Sample;
     use super::*;
 
     #[test]
@@ -74,9 +100,55 @@ mod tests {
         let expected = [
             ("n-1 is down", 4, None),
             ("n-2 is down", 2, Some(3)),
-            ("5 of 16 shards", 1, Some(3)),
+            ("2 of 16 shards", 1, Some(3)),
             ("n-1 is down", 0, Some(2)),
         ];
         assert_eq!(periods, expected);
+    }
+
+    fn sample(at_ms: u64, alarms: &[(&str, &str)]) -> Sample {
+        let alarm = |(name, title): &(&str, &str)| SampledAlarm {
+            severity: "warning".to_owned(),
+            name: (*name).to_owned(),
+            title: (*title).to_owned(),
+            ..SampledAlarm::default()
+        };
+        Sample {
+            at_ms,
+            alarms: alarms.iter().map(alarm).collect(),
+            ..Sample::default()
+        }
+    }
+
+    #[test]
+    fn a_problem_that_grows_stays_one_incident() {
+        let silent = ("member_silent", "b does not respond");
+        let down = ("member_down", "b is down");
+        let incomplete = ("shard_incomplete", "16 of 16 shards lack replicas");
+        let leaderless = ("shard_without_leader", "9 of 16 shards have no leader");
+        let samples = [
+            sample(0, &[silent]),
+            sample(1, &[down, incomplete]),
+            sample(2, &[down, leaderless, incomplete]),
+            sample(3, &[down, leaderless, ("member_silent", "c does not respond")]),
+        ];
+        let incidents = of(&samples.into_iter().collect());
+        let titles = Vec::from_iter(incidents.iter().map(|one| one.alarm.title.as_str()));
+        assert_eq!(titles, ["c does not respond", leaderless.1, down.1]);
+        assert!(incidents.iter().all(|one| one.until_ms.is_none()));
+        assert!(incidents[0].earlier.is_empty());
+        assert_eq!(incidents[2].earlier[silent.0], silent.1);
+    }
+
+    #[test]
+    fn an_alarm_that_cannot_be_seen_is_not_resolved() {
+        let slow = sample(0, &[("sync_slow", "The disk of b is slow")]);
+        let silent = Sample {
+            nodes_down: vec!["b".to_owned()],
+            ..sample(1, &[])
+        };
+        let full = sample(2, &[("dead_letters", "jobs has dead letters: 1"); ALARMS_MAX]);
+        let incidents = of(&[slow, silent, full, sample(3, &[])].into_iter().collect());
+        assert_eq!((incidents[1].since_ms, incidents[1].until_ms), (0, Some(3)));
     }
 }

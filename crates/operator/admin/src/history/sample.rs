@@ -6,7 +6,7 @@ use std::time::Instant;
 use api::{NodeNumbers, Overview, Rates, Sample};
 
 /// Maximum number of alarms in a sample. The most severe ones are kept.
-const ALARMS_MAX: usize = 16;
+pub(super) const ALARMS_MAX: usize = 16;
 
 /// Computes samples from successive overviews.
 pub(super) struct Sampler {
