@@ -47,6 +47,8 @@ pub(crate) fn of(
     alarms.extend(node_alarm(node).map(|alarm| about_node(alarm, &node.name)));
     alarms.extend(leader_alarms(cluster, shards));
     alarms.extend(member_alarms(cluster, numbers));
+    let others = numbers.iter().filter(|other| other.node_id != node.node_id);
+    alarms.extend(others.filter_map(|other| drained_member_alarm(cluster, other)));
     alarms.sort_by_key(|alarm| alarm.severity);
     alarms
 }
@@ -256,6 +258,27 @@ fn drain_alarm(node: &NodeView, drain: &DrainView) -> Option<Alarm> {
             drain.remaining_connections
         ),
     ))
+}
+
+/// The alarm about another node that is drained or stopping.
+fn drained_member_alarm(cluster: &ClusterStatus, other: &NodeNumbers) -> Option<Alarm> {
+    let member = cluster.members.iter().find(|one| one.node_id == other.node_id)?;
+    if member.state != MemberState::Draining || !other.answered {
+        return None;
+    }
+    let title = format!("{} is out of service", other.name);
+    let text = format!(
+        "It has {} connections left. Unless it is stopping, `flotilla ctl undrain` on it ends the drain.",
+        other.connections
+    );
+    let alarm = alarm(
+        Severity::Warning,
+        "node_draining",
+        "FlotillaDrainStuck",
+        title,
+        text,
+    );
+    Some(about_node(alarm, &other.name))
 }
 
 /// Alarms about missing leaders and replicas.
@@ -487,6 +510,17 @@ mod tests {
         let members = vec![member("a", MemberState::Draining, true)];
         let raised = names("draining", members, &[shard(0, Some("a"), true)], &[]);
         assert_eq!(raised, ["node_draining"]);
+    }
+
+    #[test]
+    fn drains_of_other_nodes_raise_alarms() {
+        let members = vec![
+            member("a", MemberState::Up, true),
+            member("b", MemberState::Draining, false),
+            member("c", MemberState::Draining, false),
+        ];
+        let raised = names("ready", members, &[shard(0, Some("a"), true)], &[]);
+        assert_eq!(raised, ["node_draining", "node_draining"]);
     }
 
     #[test]

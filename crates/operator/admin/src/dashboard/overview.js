@@ -224,8 +224,11 @@ function nodeTable({ cluster }) {
   );
 }
 
-function memberState({ state, node_id }) {
-  if (state === 'up' && !numbersOf(node_id)) return pill('warn', 'no response');
+function memberState({ state, node_id, shards_led }) {
+  if (['up', 'draining'].includes(state) && !numbersOf(node_id)) return pill('warn', 'no response');
+  // The last node in service has nobody to hand its shards to.
+  const hasHandedOver = !shards_led || !live.overview.cluster.members.some((member) => member.state === 'up');
+  if (state === 'draining' && hasHandedOver && !numbersOf(node_id).connections) return pill('warn', 'drained');
   return pill({ up: 'good', down: 'bad' }[state] ?? 'warn', state);
 }
 
