@@ -549,17 +549,7 @@ pub struct RoomOutlook {
 }
 /// Nested message and enum types in `RoomOutlook`.
 pub mod room_outlook {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum State {
         Fine = 0,
@@ -1191,17 +1181,7 @@ pub struct Growth {
 }
 /// Nested message and enum types in `Growth`.
 pub mod growth {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Phase {
         /// Shards create the new partitions. Messages still go to the earlier ones.
@@ -2680,17 +2660,7 @@ pub struct Returned {
 }
 /// Nested message and enum types in `Returned`.
 pub mod returned {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Receivers {
         /// At least one of the receivers is connected.
@@ -2833,17 +2803,7 @@ pub struct Rejected {
 }
 /// Nested message and enum types in `Rejected`.
 pub mod rejected {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,
@@ -3804,17 +3764,7 @@ pub struct Measure {
 }
 /// Nested message and enum types in `Measure`.
 pub mod measure {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Kind {
         Sessions = 0,
@@ -3901,7 +3851,7 @@ pub struct SlowSubscriber {
     pub client: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Bytes of the messages that wait for it in the node's memory.
+    /// Bytes of the messages that wait for it in the node's memory, or in its replica of the queue.
     #[prost(uint64, tag = "3")]
     pub waiting_bytes: u64,
     /// Unacknowledged deliveries.
@@ -4178,17 +4128,7 @@ pub struct FoundRoute {
 }
 /// Nested message and enum types in `FoundRoute`.
 pub mod found_route {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Certainty {
         /// The node does not hold the filter, or has not heard from all nodes yet.
@@ -5228,17 +5168,7 @@ pub struct Failed {
 }
 /// Nested message and enum types in `Failed`.
 pub mod failed {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,

@@ -137,6 +137,24 @@ async fn rankings_name_who_is_behind(fleet: &Fleet) -> Result<()> {
         shown.contains("long") && shown.contains("stuck") && !shown.contains("middle"),
         "{shown}"
     );
+
+    let mut hanging = fleet
+        .connect(1, "ida", session("hanging").receive_maximum(1))
+        .await?;
+    hanging.subscribe("jobs", 1).await?;
+    for _ in 0..3 {
+        sender.publish(Message::new("jobs", "x").qos(1)).await?;
+    }
+    // Its rank depends on whether its node has a replica of its queue.
+    fleet
+        .shows("behind", "/subscribers/1/in_flight", json!(1))
+        .await?;
+    ensure!(
+        fleet.get("behind")?["subscribers"]
+            .to_string()
+            .contains("hanging")
+    );
+    fleet.ctl("clients disconnect hanging --end-session")?;
     Ok(())
 }
 

@@ -103,7 +103,7 @@ pub struct Behind {
     pub covers: Covers,
     /// The persistent sessions with the most queued messages, the longest queue first.
     pub queues: Vec<ClientView>,
-    /// The connections for which the most bytes wait in their nodes' memory, the slowest first.
+    /// The connections for which the most bytes wait, the slowest first.
     pub subscribers: Vec<SlowSubscriber>,
     /// Missing information, with the reason.
     pub notes: Vec<String>,
@@ -118,7 +118,8 @@ pub struct SlowSubscriber {
     pub node: String,
     /// Address of the client.
     pub address: String,
-    /// Size of the messages that wait for it, without the queue of a persistent session.
+    /// Size of the messages that wait for it. Includes the queue of a persistent session, if its
+    /// node has a replica of that.
     pub waiting_bytes: u64,
     /// Number of unacknowledged messages.
     pub in_flight: u32,

@@ -61,7 +61,10 @@ pub(super) fn answer(node: &Node, expired: &ExpiredSessions, question: &Question
             found.refusal_counts = counts.map(|(kind, count)| RefusalCount { kind, count }).collect();
         }
         Question::Slowest(ranking) => {
-            found.slowest = registry.slowest(ranking.limit.min(RANKED_MAX) as usize)
+            found.slowest = registry.slowest(ranking.limit.min(RANKED_MAX) as usize, |client| {
+                let session = node.cluster.sessions().session_info(client);
+                session.map_or(0, |session| session.queued_bytes)
+            });
         }
         Question::Story(of) => found.answer = Some(Answer::Story(story(node, &of.client))),
         Question::Takers(of) => {

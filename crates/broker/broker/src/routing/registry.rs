@@ -296,15 +296,20 @@ impl Registry {
         });
     }
 
-    /// The connections for which the most bytes wait, the slowest first.
-    pub(crate) fn slowest(&self, limit: usize) -> Vec<SlowSubscriber> {
+    /// The connections for which the most bytes wait, the slowest first. `stored_bytes` returns the
+    /// size of a client's stored queue.
+    pub(crate) fn slowest(&self, limit: usize, stored_bytes: impl Fn(&str) -> u64) -> Vec<SlowSubscriber> {
         let mut waiting = Vec::new();
         self.for_each(|connected| {
             let bytes: u64 = connected.mailbox.waiting().0.iter().sum();
-            if bytes > 0 {
+            if bytes > 0 || connected.facts.persistent && connected.facts.in_flight.load(Relaxed) > 0 {
                 waiting.push((bytes, Arc::clone(&connected.mailbox)));
             }
         });
+        // Reading a stored queue locks its shard, so the registry must be unlocked by now.
+        for (bytes, mailbox) in &mut waiting {
+            *bytes += stored_bytes(&mailbox.client);
+        }
         waiting.sort_by_cached_key(|(bytes, mailbox)| Reverse((*bytes, mailbox.id)));
         let described = waiting.into_iter().filter_map(|(waiting_bytes, mailbox)| {
             let facts = self.get(&mailbox.client)?.facts;
@@ -428,6 +433,18 @@ mod tests {
         assert_eq!(registry.check_deliveries(1000, |_| 1_000_000).stalled, 0);
         assert_eq!(registry.check_deliveries(2000, |_| 500).stalled, 0);
         assert_eq!(registry.check_deliveries(2000, |_| 1_000_000).stalled, 1);
+    }
+
+    #[test]
+    fn a_persistent_subscriber_is_ranked_by_its_stored_queue() {
+        let registry = Registry::default();
+        let mut client = connected(Epoch(1));
+        Arc::get_mut(&mut client.facts).unwrap().persistent = true;
+        let id = client.mailbox.client.clone();
+        assert!(registry.enter(registry.contend(id), client.clone()));
+        assert!(registry.slowest(5, |_| 0).is_empty());
+        client.facts.in_flight.store(1, Relaxed);
+        assert_eq!(registry.slowest(5, |_| 700)[0].waiting_bytes, 700);
     }
 
     #[test]

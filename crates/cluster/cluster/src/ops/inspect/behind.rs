@@ -27,7 +27,7 @@ impl Ops {
         ShardItems { items, shards }
     }
 
-    /// The connections for which the most outgoing bytes wait in memory, the largest backlog first.
+    /// The connections for which the most outgoing bytes wait, the largest backlog first.
     pub async fn slowest(&self, limit: usize) -> Gathered<Vec<(NodeId, SlowSubscriber)>> {
         let question = Question::Slowest(Ranking { limit: limit as u64 });
         let mut all = self.ask_nodes(question, |answer| answer.slowest).await;
