@@ -83,9 +83,10 @@ impl Row {
         Ok(())
     }
 
-    /// Refuses values in other columns than these. A mistyped name must not lose data silently.
-    /// Also refuses a short row, which may be a footer or the end of a file that was cut off.
-    fn check_columns(&self, known: &[&str]) -> anyhow::Result<()> {
+    /// Refuses values without a column name, and a short row, which may be a footer or the end of a
+    /// file that was cut off.
+    fn check_shape(&self) -> anyhow::Result<()> {
+        self.check_one_line()?;
         ensure!(
             !self.is_short,
             "fewer values than column names: complete the line, or remove it"
@@ -95,6 +96,11 @@ impl Row {
                 "column {column} has a value but no name: name it, skip it (--skip-columns {column}), or put values that contain the separator in double quotes"
             );
         }
+        Ok(())
+    }
+
+    /// Refuses values in other columns than these. A mistyped name must not lose data silently.
+    fn check_columns(&self, known: &[&str]) -> anyhow::Result<()> {
         let is_unknown =
             |column: &&String| !known.contains(&column.as_str()) && self.filled(column).is_some();
         let known_count = known
@@ -132,14 +138,17 @@ pub fn for_each(
     key_columns: &[&str],
     mut visit: impl FnMut(Row) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut visit = |row: Row| {
+    from_table(text, key_columns, &mut |row: Row| {
         let line = row.line;
         visit(row).with_context(|| format!("line {line}"))
-    };
+    })
+}
+
+fn from_table(text: &str, key_columns: &[&str], visit: Visit<'_>) -> anyhow::Result<()> {
     if is_json(text) {
-        from_json(text, &mut visit)
+        from_json(text, visit)
     } else {
-        from_csv(text, key_columns, &mut visit)
+        from_csv(text, key_columns, visit)
     }
 }
 
@@ -154,18 +163,22 @@ pub fn for_each_checked(
 ) -> anyhow::Result<()> {
     let skipped: Vec<String> = skipped.iter().map(|name| column_name(name)).collect();
     let mut has_rows = false;
-    for_each(text, key_columns, |mut row| {
+    let head = find_head(text, key_columns);
+    from_table(text, key_columns, &mut |mut row: Row| {
         has_rows = true;
         row.skip(&skipped);
-        row.check_one_line()?;
-        row.check_columns(known)?;
-        visit(row)
+        let line = row.line;
+        let names_line = head.filter(|_| row.is_csv).map_or(line, |(first, _)| first);
+        row.check_shape().with_context(|| format!("line {line}"))?;
+        row.check_columns(known)
+            .with_context(|| format!("line {names_line}"))?;
+        visit(row).with_context(|| format!("line {line}"))
     })?;
     if has_rows {
         return Ok(());
     }
     // The supposed column names may be the last entry, with a value such as `user`.
-    if let Some((line, separator)) = find_head(text, key_columns) {
+    if let Some((line, separator)) = head {
         ensure!(
             cells(text, line, separator)
                 .all(|name| name.is_empty() || known.contains(&name.as_str()) || skipped.contains(&name)),

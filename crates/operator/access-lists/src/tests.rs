@@ -72,11 +72,11 @@ fn users_are_the_same_however_the_file_was_saved() {
 fn mistakes_in_users_are_named_with_their_line() {
     for (text, expected) in [
         ("anna,hunter2\n", "line 1: missing column names"),
-        ("user,hunter2\nanna,x\n", "line 2: unknown column: begin"),
+        ("user,hunter2\nanna,x\n", "line 1: unknown column: begin"),
         ("name,group,groups\nanna,a,\n", "line 2: keep only one"),
         (
             "name,pasword,groups\nanna,hunter2,\n",
-            "line 2: unknown column \"pasword\"",
+            "line 1: unknown column \"pasword\"",
         ),
         ("name,password,password\na,b,c\n", "line 1: two columns"),
         ("name,username\nAnna,anna\n", "line 2: several columns"),
