@@ -7,6 +7,7 @@ mod integrations;
 mod operations;
 mod questions;
 mod sign_in;
+mod statements;
 mod streams;
 mod tenants;
 mod timers;

@@ -116,6 +116,7 @@ function logout() {
 
 /// Requests the role of the caller. Then shows the pages, or the login if a token is required.
 async function open() {
+  if (/[^ -~]/.test(token())) return login('The token has an invalid character, such as a curly quote. Copy it again.');
   try {
     live.access = await ask('access');
   } catch (error) {
@@ -163,7 +164,10 @@ function frame() {
       h('main', { class: 'main' }, outage, h('div', { class: 'page', id: 'page' })),
     ),
   );
+  const opened = live.access;
   onLive(({ overview: seen, error }) => {
+    // The pages and their buttons depend on the role, which a reload of the node may change.
+    if (live.access.role !== opened.role || live.access.tenant !== opened.tenant) return open();
     if (error?.status === 401) return login(token() ? 'The token is no longer valid.' : SIGN_IN_ENDED);
     const doubt = error ? `${error.message}${seen ? ` Last update: ${clock(live.receivedAt)}.` : ''}` : seen?.last_known;
     update(outage, doubt && outageBanner(doubt, seen));

@@ -1,6 +1,7 @@
 // MQTT console: a client in the browser that connects to the node's WebSocket listener, like any
 // other application.
 
+import { ask, pathName } from './api.js';
 import { listenerUrl, loadListeners } from './connect.js';
 import { dialog } from './dialog.js';
 import { h, show, update } from './dom.js';
@@ -202,7 +203,18 @@ function note(kind, fields) {
   }, REDRAW_MS);
 }
 
+/// The page may only connect to its own host, so it uses its own name for this machine.
+function withOwnHost(url) {
+  const names = ['localhost', '127.0.0.1'];
+  if (names.includes(url.hostname) && names.includes(location.hostname)) url.hostname = location.hostname;
+  return url.href;
+}
+
 function open(options) {
+  const url = URL.parse(options.url.trim());
+  if (!['ws:', 'wss:'].includes(url?.protocol) || url.href.includes('#'))
+    return note('note', { text: 'A browser needs a WebSocket listener. Write its address as ws://HOST:PORT/mqtt, or with wss.' });
+  options.url = withOwnHost(url);
   const isLocal = /^ws:..(localhost|127[.]|\[::1\])/i.test(options.url);
   if (location.protocol === 'https:' && /^ws:/i.test(options.url) && !isLocal)
     return note('note', { text: 'Browsers block ws: on a page with HTTPS. Use a listener with protocol "wss".' });
@@ -211,6 +223,7 @@ function open(options) {
     connected: ({ present, clientId = options.clientId }) => {
       state.connected = true;
       note('note', { text: `Connected as ${clientId}${present ? ', resuming its session' : ''}` });
+      if (present) loadSubscriptions(clientId);
     },
     closed: (why) => {
       state.client = null;
@@ -223,6 +236,16 @@ function open(options) {
       note('got', message);
     },
   });
+  redraw();
+}
+
+/// MQTT does not tell a client the subscriptions of its resumed session, but the API does.
+async function loadSubscriptions(clientId) {
+  const { client } = state;
+  const session = await ask(`clients/${pathName(clientId)}`).catch(() => null);
+  if (client !== state.client) return;
+  if (!session?.connection) return note('note', { text: 'The earlier subscriptions of this session cannot be listed' });
+  for (const { filter, qos } of session.subscriptions) state.subscriptions.set(filter, `QoS ${qos}`);
   redraw();
 }
 

@@ -36,8 +36,8 @@ export async function refresh() {
   if (requesting) return;
   requesting = true;
   try {
-    // A tenant sees no overview. Its request only shows that the node and the token still work.
-    const overview = isOperator() ? await ask('overview') : await ask('access').then(() => null);
+    live.access = await ask('access');
+    const overview = isOperator() ? await ask('overview') : null;
     Object.assign(live, { rates: overview && ratesOf(overview), overview, receivedAt: Date.now(), error: null });
   } catch (error) {
     live.error = error;

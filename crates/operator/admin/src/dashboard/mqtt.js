@@ -105,6 +105,10 @@ export const reason = (code) => REASONS[code] ?? `reason 0x${code.toString(16)}`
 
 /// Maximum number of unacknowledged packets.
 const WINDOW = 64;
+const CONNECT_TIMEOUT_MS = 20_000;
+const BLOCKED =
+  'This page may only connect to the node that serves it, at the host in its own address. ' +
+  'To try another node, open its dashboard.';
 
 /// An MQTT connection. `events` has the callbacks `connected`, `closed(text)` and `message({topic,
 /// payload, qos, retain})`. Methods return promises for the acknowledgement.
@@ -123,7 +127,14 @@ export class Client {
     this.socket.onopen = () => this.send(connectPacket({ clientId, username, password, cleanStart, expiry, keepAlive }));
     this.socket.onmessage = (event) => this.receive(new Uint8Array(event.data));
     this.socket.onclose = () => this.end(this.open ? 'The connection was closed' : 'The node is not reachable at this address');
+    // A socket that the page's security policy blocks is never closed.
+    document.addEventListener('securitypolicyviolation', this.blocked);
+    setTimeout(() => this.open || this.end('The node does not respond at this address'), CONNECT_TIMEOUT_MS);
   }
+
+  blocked = (event) => {
+    if (event.effectiveDirective === 'connect-src') this.end(BLOCKED);
+  };
 
   send(packet) {
     if (this.socket.readyState === WebSocket.OPEN) this.socket.send(packet);
@@ -133,6 +144,7 @@ export class Client {
     if (this.ended) return;
     this.ended = true;
     clearInterval(this.timer);
+    document.removeEventListener('securitypolicyviolation', this.blocked);
     for (const { fail } of this.waiting.values()) fail(new Error(why));
     this.waiting.clear();
     this.socket.close();

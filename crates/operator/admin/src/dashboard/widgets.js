@@ -138,8 +138,15 @@ export function reporting(action) {
   };
 }
 
+/// Like `reporting`, but ignores the second click of a double click. It would repeat the action, or
+/// hit the row that has moved up meanwhile.
+function clicked(action) {
+  const report = reporting(action);
+  return (event) => event.detail > 1 || report(event);
+}
+
 export function button(label, action, kind = '') {
-  return h('button', { type: 'button', class: `act ${kind}`, onclick: reporting(action) }, label);
+  return h('button', { type: 'button', class: `act ${kind}`, onclick: clicked(action) }, label);
 }
 
 export function iconButton(name, label, action, disabled = false) {
@@ -151,7 +158,7 @@ export function iconButton(name, label, action, disabled = false) {
       title: label,
       'aria-label': label,
       disabled,
-      onclick: reporting(action),
+      onclick: clicked(action),
     },
     icon(name),
   );
