@@ -15,6 +15,7 @@ mod front;
 mod link;
 mod memory;
 mod options;
+mod postgres;
 mod process;
 mod program;
 mod users;
@@ -38,6 +39,7 @@ pub use mqtt_codec::{
     Acknowledgement, ConnAck, Disconnect, Packet, PacketId, ProtocolVersion, QoS, ReasonCode, SubAck,
 };
 pub use options::{ConnectOptions, Message};
+pub use postgres::{Postgres, unprivileged};
 pub use process::Process;
 pub use program::{built_program, flotilla, program};
 pub use users::{Scram, passwd};

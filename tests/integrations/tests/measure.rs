@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use axum::body::Bytes;
-use harness::{Cluster, ClusterOptions};
+use harness::{Cluster, ClusterOptions, Postgres};
 use tokio::net::TcpListener;
 use tokio::task::block_in_place;
 
 use crate::bridge::Mosquitto;
 use crate::common::*;
-use crate::postgres::Postgres;
+use crate::postgres::default_keys;
 
 const LOAD: &str = "--json --publishers 64 --qos 1 --window 16 --payload 200 --warm-up 0";
 
@@ -107,7 +107,7 @@ async fn what_each_target_carries() -> Result<()> {
         ("bridge to Flotilla", bridge(plain.cluster.mqtt_addr(0))),
         ("HTTP, batches of 500", format!("{http}batch_max = 500")),
         ("HTTP, single requests", http),
-        ("PostgreSQL, default table", postgres.default_keys()),
+        ("PostgreSQL, default table", default_keys(&postgres)),
     ] {
         let (rate, cpu) = Node::exporting(&keys)?
             .measure("fan-in --seconds 3", true)

@@ -1,143 +1,38 @@
 //! The target `postgres`, against Debian's PostgreSQL and PgBouncer.
 
 use std::net::SocketAddr;
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Daemon, Message, free_address, wait_for, write_peer_certificate};
-use tempfile::TempDir;
+use harness::{Daemon, Message, Postgres, free_address, unprivileged, wait_for};
 use tokio::task::block_in_place;
 
 use crate::common::*;
 use crate::story::{self, PASSWORD, Target};
 
-/// The user `nobody`. Neither server runs as root.
-const NOBODY: u32 = 65_534;
-
-pub(crate) struct Postgres {
-    pub(crate) address: SocketAddr,
-    server: Option<Daemon>,
-    files: TempDir,
+/// The keys of an integration with the default table, besides `from`.
+pub(crate) fn default_keys(postgres: &Postgres) -> String {
+    keys(postgres.address, "?sslmode=disable").replace("from = ['data/#']", "")
 }
 
-fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
-    let mut command = Command::new(program);
-    command.current_dir(folder);
-    if rustix::process::geteuid().is_root() {
-        command.uid(NOBODY).gid(NOBODY);
-        for entry in std::fs::read_dir(folder)?
-            .map(|entry| entry.map(|entry| entry.path()))
-            .chain([Ok(folder.to_owned())])
-        {
-            chown(entry?, Some(NOBODY), Some(NOBODY))?;
-        }
-    }
-    Ok(command)
-}
-
-impl Postgres {
-    /// A server with TLS, whose user `app` has a password and owns the database `app`.
-    pub(crate) async fn new() -> Result<Self> {
-        let (files, address) = (tempfile::tempdir()?, free_address()?);
-        write_peer_certificate(files.path(), &[address.ip().to_string()])?;
-        std::fs::set_permissions(files.path().join("node.key"), PermissionsExt::from_mode(0o600))?;
-        let mut initdb = unprivileged(&test_tools::tool("postgresql").join("initdb"), files.path())?;
-        initdb.args([
-            "data",
-            "--no-sync",
-            "-U",
-            "postgres",
-            "-E",
-            "UTF8",
-            "--locale=C",
-            "--auth-local=trust",
-            "--auth-host=scram-sha-256",
-        ]);
-        let made = block_in_place(|| initdb.output())?;
-        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let mut postgres = Self {
-            address,
-            server: None,
-            files,
-        };
-        postgres.start().await?;
-        postgres.psql("postgres", &format!("CREATE USER app PASSWORD '{PASSWORD}'"))?;
-        postgres.psql("postgres", "CREATE DATABASE app OWNER app")?;
-        Ok(postgres)
-    }
-
-    /// The keys of an integration with the default table, besides `from`.
-    pub(crate) fn default_keys(&self) -> String {
-        keys(self.address, "?sslmode=disable").replace("from = ['data/#']", "")
-    }
-
-    /// Runs a statement as the user with the name of the database.
-    pub(crate) fn psql(&self, database: &str, sql: &str) -> Result<String> {
-        let mut psql = Command::new(test_tools::tool("postgresql").join("psql"));
-        psql.args([
-            "-XAtq",
-            "-U",
-            database,
-            "-p",
-            &self.address.port().to_string(),
-            "-c",
-            sql,
-            "-h",
-        ]);
-        let output = block_in_place(|| {
-            psql.arg(self.files.path())
-                .env("PGCLIENTENCODING", "UTF8")
-                .output()
-        })?;
-        ensure!(
-            output.status.success(),
-            "{sql}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
-    }
-
-    /// A PgBouncer in transaction mode that gives each transaction another connection.
-    async fn pooled(&self) -> Result<(Daemon, SocketAddr)> {
-        let (address, folder) = (free_address()?, self.files.path());
-        let config = format!(
-            "[databases]\napp = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\n\
-             pool_mode = transaction\nserver_lifetime = 0\nauth_type = scram-sha-256\nauth_file = users\n",
-            self.address.ip(),
-            self.address.port(),
-            address.ip(),
-            address.port()
-        );
-        std::fs::write(folder.join("pgbouncer.ini"), config)?;
-        std::fs::write(folder.join("users"), format!("\"app\" \"{PASSWORD}\"\n"))?;
-        let mut command = unprivileged(&test_tools::tool("pgbouncer"), folder)?;
-        let daemon = Daemon::start(command.arg("pgbouncer.ini"), &folder.join("pgbouncer.log"))?;
-        wait_listening(address).await.with_context(|| daemon.log())?;
-        Ok((daemon, address))
-    }
-
-    fn signal(&self, signal: rustix::process::Signal) -> Result<()> {
-        let text = std::fs::read_to_string(self.files.path().join("data/postmaster.pid"))?;
-        let pid = rustix::process::Pid::from_raw(text.lines().next().unwrap_or_default().parse()?);
-        Ok(rustix::process::kill_process(pid.context("no process")?, signal)?)
-    }
-
-    fn has_ended(&self) -> bool {
-        !self.files.path().join("data/postmaster.pid").exists()
-    }
-}
-
-/// A killed server would leave its shared memory behind.
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        if self.signal(rustix::process::Signal::QUIT).is_ok() {
-            let ended = wait_for(async || self.has_ended(), LIMIT);
-            block_in_place(|| tokio::runtime::Handle::current().block_on(ended)).ok();
-        }
-    }
+/// A PgBouncer in transaction mode that gives each transaction another connection.
+async fn pgbouncer(postgres: &Postgres) -> Result<(Daemon, SocketAddr)> {
+    let (address, folder) = (free_address()?, postgres.folder());
+    let config = format!(
+        "[databases]\napp = host={} port={}\n[pgbouncer]\nlisten_addr = {}\nlisten_port = {}\nunix_socket_dir =\n\
+         pool_mode = transaction\nserver_lifetime = 0\nauth_type = scram-sha-256\nauth_file = users\n",
+        postgres.address.ip(),
+        postgres.address.port(),
+        address.ip(),
+        address.port()
+    );
+    std::fs::write(folder.join("pgbouncer.ini"), config)?;
+    std::fs::write(folder.join("users"), format!("\"app\" \"{PASSWORD}\"\n"))?;
+    let mut command = unprivileged(&test_tools::tool("pgbouncer"), folder)?;
+    let daemon = Daemon::start(command.arg("pgbouncer.ini"), &folder.join("pgbouncer.log"))?;
+    wait_listening(address).await.with_context(|| daemon.log())?;
+    Ok((daemon, address))
 }
 
 pub(crate) fn keys(address: SocketAddr, query: &str) -> String {
@@ -156,29 +51,11 @@ impl Target for Postgres {
     }
 
     async fn stop(&mut self) -> Result<()> {
-        self.signal(rustix::process::Signal::INT)?;
-        wait_for(async || self.has_ended(), LIMIT).await
+        self.shut_down().await
     }
 
     async fn start(&mut self) -> Result<()> {
-        let folder = self.files.path();
-        let mut command = unprivileged(&test_tools::tool("postgresql").join("postgres"), folder)?;
-        command.args([
-            "-D",
-            "data",
-            "-h",
-            &self.address.ip().to_string(),
-            "-p",
-            &self.address.port().to_string(),
-            "-k",
-        ]);
-        command
-            .arg(folder)
-            .args(["-l", "--ssl-cert-file=../node.pem", "--ssl-key-file=../node.key"]);
-        let server = Daemon::start(&mut command, &folder.join("postgres.log"))?;
-        server.logged("ready to accept connections", 1).await?;
-        self.server = Some(server);
-        Ok(())
+        self.launch().await
     }
 
     fn poison(&self) -> (Message, &'static str) {
@@ -215,7 +92,7 @@ async fn postgresql_passes_the_story() -> Result<()> {
 )]
 async fn the_default_table_is_made_once_and_filled_without_duplicates_through_pgbouncer() -> Result<()> {
     let postgres = Postgres::new().await?;
-    let (_pgbouncer, pooled) = postgres.pooled().await?;
+    let (_pgbouncer, pooled) = pgbouncer(&postgres).await?;
     let rival = keys(postgres.address, "").replace("data/#", "other/#");
     let node = node_with(&format!(
         "{}keep_for = '1h'\n[integrations.rival]\n{rival}",
@@ -328,7 +205,7 @@ async fn certificates_are_verified_and_a_read_only_session_is_replaced() -> Resu
         "ALTER DATABASE app SET default_transaction_read_only = on",
     )?;
     let node =
-        node_with(&(verified(postgres.files.path()) + "table = 't'\ncolumns = { number = '${payload}' }"))?;
+        node_with(&(verified(postgres.folder()) + "table = 't'\ncolumns = { number = '${payload}' }"))?;
     publish(node.mqtt_addr(), "meter", numbered("data/1", 1)).await?;
     ensure!(wait_state(node.admin_addr(), "retrying").await?.contains("25006"));
     postgres.psql(
@@ -396,7 +273,7 @@ async fn a_second_host_is_used_and_a_widened_column_takes_its_values_at_once() -
 )]
 async fn a_statement_that_times_out_is_cancelled_also_through_pgbouncer() -> Result<()> {
     let postgres = Postgres::new().await?;
-    let (_pgbouncer, pooled) = postgres.pooled().await?;
+    let (_pgbouncer, pooled) = pgbouncer(&postgres).await?;
     let sessions = "SELECT count(*) = 1 FROM pg_stat_activity WHERE application_name = 'flotilla'";
     time_out_twice(&postgres, postgres.address, sessions).await?;
     postgres.psql("app", "DROP TABLE t; DROP SEQUENCE s")?;
@@ -435,7 +312,7 @@ async fn time_out_twice(postgres: &Postgres, address: SocketAddr, is_clean: &str
 async fn a_certificate_of_version_1_is_accepted_and_its_authority_is_checked() -> Result<()> {
     let mut postgres = Postgres::new().await?;
     postgres.stop().await?;
-    let folder = postgres.files.path().to_owned();
+    let folder = postgres.folder().to_owned();
     for line in [
         "req -x509 -newkey rsa:2048 -nodes -keyout root.key -out root.pem -subj /CN=root",
         "req -x509 -newkey rsa:2048 -nodes -keyout twin.key -out twin.pem -subj /CN=root",

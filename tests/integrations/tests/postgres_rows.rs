@@ -1,10 +1,10 @@
 //! Rows in PostgreSQL: conflicts, typed columns, lists, and triggers that refuse some.
 
 use anyhow::{Result, ensure};
-use harness::{Broker, Message};
+use harness::{Broker, Message, Postgres};
 
 use crate::common::*;
-use crate::postgres::{Postgres, keys};
+use crate::postgres::keys;
 
 /// Makes the table `t` anew, and starts a node that fills it.
 fn filling(postgres: &Postgres, table: &str, more_keys: &str) -> Result<Broker> {
