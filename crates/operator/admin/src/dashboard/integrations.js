@@ -60,7 +60,7 @@ const COLUMNS = [
   ['Name', nameCell, 'text name', (one) => one.name],
   ['State', (one) => h('div', { class: 'chips' }, statePills(one)), 'side-cell'],
   ['Node', (one) => one.node, 'soft'],
-  ['Backlog', (one) => whole(backlogOf(one)), 'num', backlogOf],
+  ['Backlog', backlogCell, 'num', backlogOf],
   ['Lag', ({ stream }) => span(stream.oldest_age_seconds), 'num', ({ stream }) => stream.oldest_age_seconds ?? 0],
   ['In/s', ({ stream }) => short(stream.appended_per_second), 'num', ({ stream }) => stream.appended_per_second],
   ['Out/s', (one) => short(rateOf(one)), 'num', rateOf],
@@ -71,6 +71,15 @@ const COLUMNS = [
 /// The backlog of a consumer waits in Kafka.
 function backlogOf({ stream, lag_records }) {
   return stream.backlog + (lag_records ?? 0);
+}
+
+function backlogCell(one) {
+  return isConsumer(one) && one.lag_records === null ? hint('not known') : whole(backlogOf(one));
+}
+
+/// A consumer of Kafka takes no messages from here, so it has nothing to rewind or to try.
+function isConsumer({ kind, stream }) {
+  return kind === 'kafka' && stream.filters.length === 0;
 }
 
 function rateOf({ stream, received_per_second }) {
@@ -145,11 +154,12 @@ function integrationPage(page, name) {
   const [details, trial] = [h('div'), mayWrite() && trialCard(name)];
   const chart = backlogCard('Backlog', (sample) => backlogIn(sample, group));
   const deadLetters = deadLetterCard(group, ['Answer', (letter) => letter.answer]);
+  const columns = h('div', {}, details, trial);
   const content = h(
     'div',
     { class: 'stack', hidden: true },
     tiles,
-    h('div', { class: trial && 'half' }, details, trial),
+    columns,
     deadLetters.element,
     chart.element,
     storedMessageCard(group),
@@ -170,11 +180,14 @@ function integrationPage(page, name) {
     // After another failure, the last numbers stay.
     if (!one && error.status !== 404) return;
     content.hidden = !one;
-    if (trial) trial.hidden = one?.state === 'unconfigured';
+    const sends = one && !isConsumer(one);
+    if (trial) trial.hidden = !sends || one.state === 'unconfigured';
+    columns.classList.toggle('half', trial && !trial.hidden);
+    chart.element.hidden = !sends;
     deadLetters.setCount(one?.stream.dead_letters);
     update(state, one && [statePills(one), ' ', STATES[one.state]?.[1]]);
     update(actions, one && mayWrite() && actionButtons(one));
-    update(tiles, one && tilesOf(one.stream));
+    update(tiles, sends && tilesOf(one.stream));
     update(details, one && detailCard(one));
   });
 }
@@ -190,7 +203,8 @@ function detailCard(one) {
       one.received + one.refused > 0 &&
       `${whole(one.received)} published, ${whole(one.refused)} skipped, since its last start`,
     'Incoming/s': one.received > 0 && short(one.received_per_second),
-    'Waiting in Kafka': Number.isInteger(one.lag_records) && counted(one.lag_records, 'record'),
+    'Waiting in Kafka':
+      isConsumer(one) && (one.lag_records === null ? 'not known' : counted(one.lag_records, 'record')),
     ...storageFacts(one.stream),
     'Dead letters': whole(one.stream.dead_letters),
   };
@@ -206,11 +220,12 @@ function retriedMessage({ id, topic, client_id, answer, attempts }) {
 }
 
 /// The handlers take only the name, since unchanged buttons outlive the other data.
-function actionButtons({ name, state, retried }) {
+function actionButtons(one) {
+  const { name, state, retried } = one;
   if (state === 'unconfigured') return button('Delete', () => deleteBacklog(name), 'danger');
   return [
     retried && button('Skip message', () => skip(name).then(refresh)),
-    button('Rewind', () => rewind(INTEGRATION_PREFIX + name, name).then(refresh)),
+    !isConsumer(one) && button('Rewind', () => rewind(INTEGRATION_PREFIX + name, name).then(refresh)),
     state === 'paused'
       ? button('Resume', () => resume(name).then(refresh), 'main-act')
       : button('Pause', () => pause(name).then(refresh)),
@@ -259,7 +274,7 @@ async function deleteBacklog(name) {
 
 /// A form that sends one message straight to the target, and shows the answer.
 function trialCard(name) {
-  const answer = h('div', { class: 'w6 optional', role: 'status' });
+  const answer = h('div', { class: 'stack tight w6 optional', role: 'status' });
   const send = h('button', { class: 'act main-act' }, 'Send');
   const form = h(
     'form',
