@@ -35,6 +35,19 @@ fn broker(config: &str) -> Result<(Broker, Api)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_order_for_another_node_is_refused() -> Result<()> {
+    let (_broker, api) = broker("")?;
+    let id = api.get("/api/v1/node")?["node_id"].take();
+    let own = format!("Flotilla-Node: {}", id.as_str().unwrap_or_default());
+    let (own, other) = (api.clone().with(&own), api.clone().with("Flotilla-Node: 0"));
+    assert_eq!(other.ask("POST", "/api/v1/node/drain", None)?.status, 409);
+    assert_eq!(api.get("/api/v1/node")?["drain"], Value::Null);
+    order(&own, "/api/v1/node/drain").await?;
+    assert_eq!(other.ask("POST", "/api/v1/node/undrain", None)?.status, 409);
+    in_state(&api, "drained").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_drained_node_disconnects_clients_refuses_new_ones_and_can_be_undrained() -> Result<()> {
     let (broker, api) = broker("[mqtt]\nrefuse_with_connack = true\n")?;
     let address = broker.mqtt_addr();

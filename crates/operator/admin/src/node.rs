@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use api::{ConfigDifference, Covers, ListenerView, ReloadView, Setting, TrialResult};
 use axum::extract::FromRequestParts;
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use broker::Broker;
 use broker::config::Config;
@@ -97,7 +98,10 @@ impl FromRequestParts<NodeCell> for ThisNode {
 
     async fn from_request_parts(parts: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
         match (cell.get(), parts.extensions.get::<BeforeStart>()) {
-            (Some(node), None) => Ok(Self(Arc::clone(node))),
+            (Some(node), None) => {
+                node.check_is_meant(&parts.headers)?;
+                Ok(Self(Arc::clone(node)))
+            }
             _ => Err(AdminError::unavailable("the node is still starting")),
         }
     }
@@ -137,6 +141,19 @@ impl Node {
 
     pub(crate) fn name(&self) -> String {
         self.config.node.shown_name()
+    }
+
+    /// Refuses a request that names another node. A load balancer may have sent it here.
+    fn check_is_meant(&self, headers: &HeaderMap) -> Result<(), AdminError> {
+        match headers.get("flotilla-node") {
+            Some(meant) if *meant != self.with_broker(Broker::node_id)?.to_string() => {
+                Err(AdminError::Conflict(format!(
+                    "the request is for another node, but has reached {}: use that node's own address",
+                    self.name()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn covers_all(&self, operator: &Operator) -> Covers {

@@ -72,7 +72,14 @@ async function request(path, options) {
   // The frame shows the warning of a read, which is the same for all.
   if (isChange) showWarnings(response);
   if (response.ok) return response;
-  throw new Refused(response.status, (await response.text()).trim() || `status ${response.status}`);
+  throw new Refused(response.status, (await errorText(response)).trim() || `status ${response.status}`);
+}
+
+/// A node never sends an error as HTML, so that is the error page of a proxy.
+async function errorText(response) {
+  if (!response.headers.get('content-type')?.includes('html')) return response.text();
+  const problem = response.status >= 502 ? 'The node does not respond' : 'The request was refused';
+  return `${problem}: the proxy answers with status ${response.status}.`;
 }
 
 /// Sends a request with an optional JSON body. Resolves to the JSON of the response, or null.
@@ -82,6 +89,12 @@ export async function ask(path, { method = 'GET', query, body } = {}) {
   const signal = AbortSignal.timeout(TIMEOUT_MS);
   const response = await request(path, { method, query, headers, signal, body: JSON.stringify(body) });
   return response.headers.get('content-type')?.includes('json') ? response.json() : null;
+}
+
+/// Sends an order that only the node with this id accepts. A load balancer may choose another one.
+export async function orderNode(nodeId, path, query = {}) {
+  const headers = { 'Flotilla-Node': nodeId };
+  await request(path, { method: 'POST', query, headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
 }
 
 /// Returns a function that awaits a request. It resolves to null if a later one finished first.

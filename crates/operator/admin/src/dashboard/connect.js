@@ -42,6 +42,15 @@ export function listenerUrl(listener, host = endpoint(listener).host) {
   return `${SCHEMES[listener.protocol]}://${host}:${endpoint(listener).port}${path}`;
 }
 
+/// The address at which this page can reach a WebSocket listener. With HTTPS, browsers permit `ws:`
+/// only to their own machine. Then a proxy has to pass on `mqtt` beside the page.
+export function browserUrl(listener) {
+  const { protocol, hostname, host, pathname } = location;
+  const isBlocked = protocol === 'https:' && !/^(localhost$|127\.|\[::1\])/.test(hostname);
+  if (listener.protocol === 'ws' && isBlocked) return new URL('mqtt', `wss://${host}${pathname}`).href;
+  return listenerUrl(listener, hostname);
+}
+
 /// Options of `flotilla pub` and `flotilla sub` for the simplest listener.
 function clientOptions(listeners, hasUsers) {
   const [listener] = Object.keys(SCHEMES).flatMap((protocol) =>

@@ -2,7 +2,7 @@
 // other application.
 
 import { ask, pathName } from './api.js';
-import { listenerUrl, loadListeners } from './connect.js';
+import { browserUrl, loadListeners } from './connect.js';
 import { dialog } from './dialog.js';
 import { h, show, update } from './dom.js';
 import { live } from './live.js';
@@ -115,7 +115,7 @@ function webSocket(listeners) {
 
 async function suggestAddress(address) {
   const listener = webSocket(await loadListeners().catch(() => []));
-  if (listener) address.value ||= listenerUrl(listener, location.hostname);
+  if (listener) address.value ||= browserUrl(listener);
 }
 
 /// A form that passes the values of its fields to `submit`.

@@ -1,6 +1,6 @@
 // Taking the node out of service, and the way back.
 
-import { ask } from './api.js';
+import { ask, orderNode } from './api.js';
 import { dialog } from './dialog.js';
 import { h } from './dom.js';
 import { counted } from './format.js';
@@ -88,12 +88,12 @@ async function drain() {
     ],
     verb: 'Drain',
     danger: true,
-    submit: ({ rate }) => ask('node/drain', { method: 'POST', query: { rate } }).then(refresh),
+    submit: ({ rate }) => orderNode(node.node_id, 'node/drain', { rate }).then(refresh),
   });
 }
 
 async function undrain() {
-  await ask('node/undrain', { method: 'POST' });
+  await orderNode(live.overview.node.node_id, 'node/undrain');
   toast(
     `Back in service.${live.overview.cluster.members.length > 1 ? ' Rebalance to move clients back.' : ''}`,
   );
