@@ -19,13 +19,14 @@ const NOBODY: u32 = 65_534;
 
 /// A running server, which ends with this value. It needs a runtime with several threads.
 pub struct Postgres {
-    /// Its address, which stays the same after a restart.
+    /// Address of the server. It stays the same after a restart.
     pub address: SocketAddr,
     server: Option<Daemon>,
     files: TempDir,
 }
 
-/// A command that runs in `folder`. For root, it runs as `nobody`, who gets the files there.
+/// A command that runs in `folder`. For root, it runs as the user `nobody`, and changes the owner of
+/// the files there.
 pub fn unprivileged(program: &Path, folder: &Path) -> Result<Command> {
     let mut command = Command::new(program);
     command.current_dir(folder);

@@ -2,13 +2,18 @@
 //! screen and reports no error.
 
 mod access;
+mod balancer;
 mod https;
 mod integrations;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod operations;
+mod proxy;
 mod questions;
 mod sign_in;
 mod statements;
 mod streams;
+mod targets;
 mod tenants;
 mod timers;
 

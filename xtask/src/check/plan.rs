@@ -152,7 +152,7 @@ pub(crate) static FULL: [Part; 16] = [
     },
     Part {
         name: "five-nodes",
-        tools: "oauth2-proxy chromium",
+        tools: "oauth2-proxy chromium nginx haproxy postgresql",
         repeats: &[Repeat {
             title: "on five nodes",
             tests: &["tests/access::", "tests/operator::"],
@@ -229,7 +229,9 @@ pub(crate) static FULL: [Part; 16] = [
     },
     Part {
         name: "browser",
-        tools: "oauth2-proxy chromium node mqttjs openssl",
+        tools: "oauth2-proxy chromium nginx haproxy postgresql c++ cmake pkg-config libssl kcat \
+                node mqttjs openssl",
+        features: KAFKA,
         tests: &[
             "tests/operator::dashboard::",
             "tests/operator::customer_app::*_in_a_browser",
@@ -265,7 +267,7 @@ pub(crate) static FULL: [Part; 16] = [
 ];
 
 /// The features that give the broker and its tests the target `kafka`.
-pub(crate) const KAFKA: &[&str] = &["integration-tests/kafka", "clients/kafka"];
+pub(crate) const KAFKA: &[&str] = &["integration-tests/kafka", "clients/kafka", "operator/kafka"];
 
 /// How a test uses the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -77,14 +77,14 @@ async fn respond(mut socket: TcpStream, status: u16) -> Result<()> {
     Ok(())
 }
 
-async fn wait_for_state(page: &mut Page, state: &str) -> Result<()> {
+pub(super) async fn wait_for_state(page: &mut Page, state: &str) -> Result<()> {
     page.wait(&format!(
         "document.querySelector('.pill')?.textContent === '{state}'"
     ))
     .await
 }
 
-async fn wait_for_backlog(page: &mut Page, count: usize) -> Result<()> {
+pub(super) async fn wait_for_backlog(page: &mut Page, count: usize) -> Result<()> {
     page.wait(&format!(
         "document.querySelector('.tile .value')?.textContent === '{count}'"
     ))

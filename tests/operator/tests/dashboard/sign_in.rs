@@ -12,18 +12,26 @@ use super::{browser, looks_well, open};
 use crate::support::Api;
 use crate::support::provider::Provider;
 
-async fn start_proxy(folder: &Path, provider: &Provider, node: SocketAddr) -> Result<(Daemon, SocketAddr)> {
+/// Starts oauth2-proxy. `https_origin` is that of the HTTPS server in front of it, if there is one.
+pub(super) async fn start_proxy(
+    folder: &Path,
+    provider: &Provider,
+    node: SocketAddr,
+    https_origin: Option<&str>,
+) -> Result<(Daemon, SocketAddr)> {
     let front = free_address()?;
+    let own_origin = format!("http://{front}");
     let config = example("operation/sign-in.md", "ini")?
         .replace("https://id.example.org", &provider.issuer.url())
-        .replace("https://mqtt.example.org", &format!("http://{front}"))
+        .replace("https://mqtt.example.org", https_origin.unwrap_or(&own_origin))
         .replace("127.0.0.1:4180", &front.to_string())
         .replace("127.0.0.1:9100", &node.to_string());
     std::fs::write(folder.join("oauth2-proxy.cfg"), config)?;
     let mut command = Command::new(test_tools::tool("oauth2-proxy"));
-    command
-        .current_dir(folder)
-        .args(["--config=oauth2-proxy.cfg", "--cookie-secure=false"]);
+    command.current_dir(folder).arg("--config=oauth2-proxy.cfg");
+    if https_origin.is_none() {
+        command.arg("--cookie-secure=false");
+    }
     command.env("OAUTH2_PROXY_CLIENT_SECRET", "secret");
     command.env("OAUTH2_PROXY_COOKIE_SECRET", "0123456789abcdef");
     let proxy = Daemon::start(&mut command, &folder.join("proxy.log"))?;
@@ -65,7 +73,7 @@ async fn a_customer_signs_in_and_manages_only_her_tenant() -> Result<()> {
     }
     *provider.issuer.person.lock().unwrap() =
         json!({"email": "ida@acme.example", "groups": ["customers"], "tenant": "acme"});
-    let (_proxy, front) = start_proxy(folder.path(), &provider, broker.admin_addr()).await?;
+    let (_proxy, front) = start_proxy(folder.path(), &provider, broker.admin_addr(), None).await?;
 
     let mut page = open(&browser, front, "").await?;
     page.expect("ida@acme.example").await?;

@@ -45,6 +45,8 @@ impl Browser {
                 "--headless=new",
                 "--disable-gpu",
                 "--hide-scrollbars",
+                // Browsers treat `localhost` as secure, and nodes as local. This name is neither.
+                "--host-resolver-rules=MAP dashboard.test 127.0.0.1",
                 "--ignore-certificate-errors",
                 "--remote-debugging-port=0",
             ])
