@@ -252,6 +252,9 @@ pub struct ChangeAccess {
     pub deletion: ::core::option::Option<TenantDeletion>,
     #[prost(message, optional, tag = "11")]
     pub line: ::core::option::Option<SavedLine>,
+    /// Refused unless the one user, ban or list of rules in it has this tag. Since protocol 10.
+    #[prost(fixed64, optional, tag = "12")]
+    pub if_tag: ::core::option::Option<u64>,
 }
 /// Key `d`, the tenant's name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -698,6 +701,12 @@ pub struct NotePositions {
 pub struct ChangeStream {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Refused unless the stream has this tag. Since protocol 10.
+    #[prost(fixed64, optional, tag = "8")]
+    pub if_tag: ::core::option::Option<u64>,
+    /// A random number with `if_tag`, as in `ChangeAccess`.
+    #[prost(fixed64, tag = "9")]
+    pub request: u64,
     #[prost(oneof = "change_stream::Change", tags = "2, 3, 4, 5, 6, 7")]
     pub change: ::core::option::Option<change_stream::Change>,
 }
@@ -2463,6 +2472,9 @@ pub struct Retain {
     pub only_if_missing: bool,
     #[prost(message, optional, tag = "7")]
     pub line: ::core::option::Option<SavedLine>,
+    /// The topic keeps its state unless it has this tag. The answer is as above. Since protocol 10.
+    #[prost(fixed64, optional, tag = "8")]
+    pub if_tag: ::core::option::Option<u64>,
 }
 /// Advances the time: publishes delayed wills and timers, and expires sessions and messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

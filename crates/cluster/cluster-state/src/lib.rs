@@ -17,6 +17,7 @@ pub mod protocol;
 mod restored_lines;
 pub mod shard;
 mod spread;
+pub mod tag;
 
 pub use encoding::{Changes, DirtyPart, RestoreError};
 pub use fences::Fences;

@@ -219,6 +219,7 @@ fn member_with_backlog(input: &Input) -> Sample {
     sample.meta.push(ForMeta::ChangeStream(ChangeStream {
         name,
         change: Some(Change::Open(OpenGroup::default())),
+        ..ChangeStream::default()
     }));
     sample
 }

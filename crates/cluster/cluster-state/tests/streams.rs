@@ -6,7 +6,7 @@ use cluster_proto::{
     meta_command::Command,
 };
 use cluster_state::meta::{STREAMS_MAX, declaration_problems};
-use cluster_state::{ApplyContext, MetaState};
+use cluster_state::{ApplyContext, MetaState, tag};
 
 use crate::common::meta::Meta;
 use crate::settings::{declare, tenants_from};
@@ -43,6 +43,7 @@ fn change(state: &mut MetaState, name: &str, change: Change) -> Option<Stream> {
     let command = ChangeStream {
         name: name.into(),
         change: Some(change),
+        ..ChangeStream::default()
     };
     let is_accepted = apply(state, Command::ChangeStream(command));
     state
@@ -298,4 +299,22 @@ fn the_positions_that_have_rested_longest_make_room() {
     .unwrap();
     let kept = note(&mut state, epoch, &[(0, 2), (10_000, 1)]).unwrap();
     assert_eq!((kept.len(), kept[0], kept[9998]), (10_000, (2, 1), (0, 2)));
+}
+
+#[test]
+fn a_condition_admits_one_of_two_creations_and_its_repetition() {
+    let mut state = founded();
+    let mut create = |request| {
+        let command = ChangeStream {
+            name: GROUP.into(),
+            change: Some(Change::Declare(DeclareStream::default())),
+            if_tag: Some(tag::ABSENT),
+            request,
+        };
+        apply(&mut state, Command::ChangeStream(command))
+    };
+    assert_eq!([create(1), create(2), create(1)], [true, false, true]);
+    let seen = tag::of_stream(state.streams().get(GROUP).unwrap());
+    let joined = change(&mut state, GROUP, open(0)).unwrap();
+    assert_eq!(tag::of_stream(&joined), seen, "a member changes no setting");
 }

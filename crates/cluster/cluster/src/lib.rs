@@ -55,6 +55,7 @@ pub use cluster_state::meta::{
 pub use cluster_state::placement::{hash_of, key_of, rank};
 pub use cluster_state::protocol::{self, LATEST as PROTOCOL};
 pub use cluster_state::shard::TenantKey;
+pub use cluster_state::tag;
 pub use cluster_state::{
     DropReason, DropReceiver, EndReason, Fences, Item, OUTBOX_BATCH_MAX, Offsets, REFERENCE_BYTES, Receipt,
     SessionView, SettingDifference, is_later, is_other_user, shard_of, source_number,

@@ -58,6 +58,9 @@ pub enum StreamError {
     /// The present state does not permit it.
     #[error("{0}")]
     Conflict(String),
+    /// The stream does not have the tag that the request names.
+    #[error("{}", cluster_state::tag::CHANGED)]
+    Changed,
     /// There was no answer. A change may still take effect.
     #[error("the request was not confirmed ({0}): check `flotilla ctl cluster status`, and repeat it")]
     Unavailable(#[from] ProposeError),

@@ -18,6 +18,8 @@ pub(crate) enum AdminError {
     NotFound(String),
     /// The current state does not permit it, or it would put data at risk.
     Conflict(String),
+    /// The condition of the request does not hold.
+    Changed,
     /// The request body is too large.
     TooLarge(String),
     /// A rate limit is used up for so long.
@@ -63,6 +65,7 @@ impl IntoResponse for AdminError {
             Self::Forbidden(reason) => (StatusCode::FORBIDDEN, reason),
             Self::NotFound(reason) => (StatusCode::NOT_FOUND, reason),
             Self::Conflict(reason) => (StatusCode::CONFLICT, reason),
+            Self::Changed => (StatusCode::PRECONDITION_FAILED, cluster::tag::CHANGED.to_owned()),
             Self::TooLarge(reason) => (StatusCode::PAYLOAD_TOO_LARGE, reason),
             Self::Unavailable(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
         };

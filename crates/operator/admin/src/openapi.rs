@@ -14,7 +14,7 @@ const TOKEN: &str = "A token from `admin.read_tokens` (only for GET), `admin.wri
     `admin.publish_tokens` (only for publishing to its topics), or a JWT for `admin.jwt_audience`.";
 
 /// Status, name and meaning of the errors, which are one line of text.
-const ERRORS: [(&str, &str, &str); 7] = [
+const ERRORS: [(&str, &str, &str); 8] = [
     ("400", "Invalid", "The request is invalid."),
     ("401", "Unauthorized", "The token is missing or unknown."),
     (
@@ -28,6 +28,11 @@ const ERRORS: [(&str, &str, &str); 7] = [
         "409",
         "Conflict",
         "The current state does not permit it, or it would put data at risk.",
+    ),
+    (
+        "412",
+        "Changed",
+        "The header `If-Match` (an `etag`, or `*`) or `If-None-Match: *` does not hold. Nothing was changed.",
     ),
     (
         "413",
@@ -106,7 +111,7 @@ fn complete_operation(operation: &mut Value) {
             "400" => has_input,
             "413" => has_body,
             // A route names these itself.
-            "404" | "409" => responses.get(status).is_some(),
+            "404" | "409" | "412" => responses.get(status).is_some(),
             _ => true,
         };
         if is_possible

@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod commands;
 pub(crate) mod comparison;
+mod conditions;
 mod continuity;
 mod erased;
 mod history;

@@ -82,6 +82,9 @@ pub struct UserView {
     pub hash: Option<String>,
     /// Whether the user can log in with SCRAM-SHA-256.
     pub scram: bool,
+    /// The tag for `If-Match`. It changes with the password, the groups and the claims.
+    #[serde(default)]
+    pub etag: String,
     /// The hashes, separated by a blank. Only on request.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -180,6 +183,9 @@ pub struct RulesView {
     pub enabled: bool,
     /// Number of changes.
     pub revision: u64,
+    /// The tag for `If-Match`. It changes with the lines.
+    #[serde(default)]
+    pub etag: String,
     /// Lines as in a rules file.
     pub items: Vec<String>,
     /// This node's rules file, which is checked after these rules.
@@ -343,6 +349,9 @@ pub struct BanView {
     /// Seconds until the end.
     #[schema(required)]
     pub expires_in_s: Option<u64>,
+    /// The tag for `If-Match`. It changes with the reason and the times.
+    #[serde(default)]
+    pub etag: String,
 }
 
 /// A ban to add or to lift.

@@ -108,6 +108,9 @@ pub struct RetainedView {
     pub stored_at_ms: Option<u64>,
     /// The shard that stores the message.
     pub shard: u32,
+    /// The tag for `If-Match`. It changes with the payload, properties, QoS and publisher.
+    #[serde(default)]
+    pub etag: String,
 }
 
 fn default_qos() -> u8 {

@@ -13,6 +13,8 @@
 //! | `=> 200 Type: "Text."` | success. Type and text are optional, and raw content is in brackets |
 //! | `, 404, 422 Type: "Text."` | further responses. The document adds those that all routes have |
 //!
+//! A row with 412 takes `If-Match` and `If-None-Match`: its handler has a `Condition`.
+//!
 //! Each row becomes a function that takes the parts of the request, and returns its [`Call`].
 
 use crate::*;
@@ -226,7 +228,7 @@ calls::routes! {
 
     /// Deletes a retained message. A warning says if there was none.
     delete_retained: delete "/api/v1/retained/message", Tenants, query(OneTopic)
-        => 204: "The topic has no retained message any more.";
+        => 204: "The topic has no retained message any more.", 412;
 
     /// Publishes one or more messages.
     ///
@@ -244,7 +246,7 @@ calls::routes! {
     /// `/api/v1/publish` to publish.
     retain: post "/api/v1/retained", Tenants, query(RetainQuery), body(Messages, BACKUP_PART_BYTES_MAX)
         => 200 Outcomes: "All messages are committed.",
-        422 Outcomes: "At least one message is invalid. The others were accepted.";
+        422 Outcomes: "At least one message is invalid. The others were accepted.", 412;
 
     /// Streams messages as they are published: server-sent events, each with a `Watched` in JSON.
     /// If the reader is too slow, messages are dropped and counted.
@@ -300,13 +302,13 @@ calls::routes! {
     /// It collects messages without any client, and stays until it is deleted. A group that its
     /// members have created keeps its backlog.
     declare_stream: post "/api/v1/streams", Tenants, body(StreamDeclaration)
-        => 204: "All nodes store its messages.", 409;
+        => 204: "All nodes store its messages.", 409, 412;
 
     /// Deletes a stream or group with its messages and dead letters.
     ///
     /// A group that has persistent members starts again, empty and undeclared. The group of an
     /// integration can be deleted once no node has its entry.
-    delete_stream: delete "/api/v1/streams", Tenants, query(OneStream) => 204: "Deleted.", 404, 409;
+    delete_stream: delete "/api/v1/streams", Tenants, query(OneStream) => 204: "Deleted.", 404, 409, 412;
 
     /// The messages that a stream or group stores, newest first. Reading them changes nothing.
     ///
@@ -406,18 +408,18 @@ calls::routes! {
     /// Adds a user.
     ///
     /// The first password ends anonymous access.
-    add_user: post "/api/v1/users", Tenants, body(UserRequest) => 204: "In force on all nodes.", 409;
+    add_user: post "/api/v1/users", Tenants, body(UserRequest) => 204: "In force on all nodes.", 409, 412;
 
     /// Changes the given parts of a user.
     change_user: put "/api/v1/users/{name}", Tenants, name("name": String, "User name."), body(UserRequest)
-        => 204: "In force on all nodes.", 404, 409;
+        => 204: "In force on all nodes.", 404, 409, 412;
 
     /// Removes a user, and disconnects the clients that used its password.
     ///
     /// The user's timers stay, with a warning, unless `cancel_timers` is set. 409: the user could
     /// do more afterwards, for example with its password in a file.
     remove_user: delete "/api/v1/users/{name}", Tenants, name("name": String, "User name."),
-        query(RemovalQuery) => 204: "In force on all nodes.", 404, 409;
+        query(RemovalQuery) => 204: "In force on all nodes.", 404, 409, 412;
 
     /// The groups of the stored users.
     groups: get "/api/v1/groups", Operators, query(ListQuery) => 200 ListPage<GroupView>;
@@ -426,12 +428,12 @@ calls::routes! {
     rules: get "/api/v1/rules", Operators => 200 RulesView;
 
     /// Replaces the rules.
-    set_rules: put "/api/v1/rules", Operators, body(NewRules) => 204: "In force on all nodes.", 409;
+    set_rules: put "/api/v1/rules", Operators, body(NewRules) => 204: "In force on all nodes.", 409, 412;
 
     /// Removes the list of rules.
     ///
     /// Everything is allowed then, unless there is a rules file.
-    disable_rules: delete "/api/v1/rules", Operators => 204: "In force on all nodes.";
+    disable_rules: delete "/api/v1/rules", Operators => 204: "In force on all nodes.", 412;
 
     /// Shows who would lose and gain what under other rules.
     ///
@@ -445,7 +447,7 @@ calls::routes! {
     ///
     /// This is a change like any other, so the present rules become an earlier version.
     roll_back_rules: post "/api/v1/rules/rollback", Operators, body(RulesRollback)
-        => 204: "In force on all nodes.", 404, 409;
+        => 204: "In force on all nodes.", 404, 409, 412;
 
     /// The bans in force.
     bans: get "/api/v1/bans", Operators, query(ListQuery) => 200 ListPage<BanView>;
@@ -455,16 +457,16 @@ calls::routes! {
     /// It replaces the ban of the same target, unless that ends later. A warning says if it matches
     /// no client or user.
     ban: post "/api/v1/bans", Operators, query(BanQuery), body(BanRequest) => 204: "In force on all nodes.",
-        409;
+        409, 412;
 
     /// Lifts a ban.
-    lift_ban: delete "/api/v1/bans", Operators, query(BanRequest) => 204: "In force on all nodes.", 404;
+    lift_ban: delete "/api/v1/bans", Operators, query(BanRequest) => 204: "In force on all nodes.", 404, 412;
 
     /// Checks a file, then adds its users or bans, or replaces the rules.
     ///
     /// After 409 or 503, a part may be stored.
     import_list: post "/api/v1/import/{list}", Operators, name("list": List, "The list."), query(ImportQuery),
-        file(rows: (Vec<Object> = "application/json"), (String = "text/csv")) => 200 Imported, 409;
+        file(rows: (Vec<Object> = "application/json"), (String = "text/csv")) => 200 Imported, 409, 412;
 
     /// Shows who would lose and gain what by an import of rules.
     preview_rules_import: post "/api/v1/import/rules/preview", Operators, query(ImportQuery),
@@ -492,11 +494,12 @@ calls::routes! {
 
     /// Disconnects a tenant's clients on all nodes, and refuses them. Its data stays.
     suspend_tenant: put "/api/v1/tenants/{tenant}/suspension", Operators,
-        name("tenant": String, "Name of the tenant."), body(Suspend) => 204: "In force on all nodes.", 409;
+        name("tenant": String, "Name of the tenant."), body(Suspend) => 204: "In force on all nodes.", 409,
+        412;
 
     /// Lets a suspended tenant's clients connect again.
     resume_tenant: delete "/api/v1/tenants/{tenant}/suspension", Operators,
-        name("tenant": String, "Name of the tenant.") => 204: "In force on all nodes.", 404;
+        name("tenant": String, "Name of the tenant.") => 204: "In force on all nodes.", 404, 412;
 
     /// What the deletion of a tenant would remove, and where else its data may be.
     preview_tenant_deletion: get "/api/v1/tenants/{tenant}/deletion", Operators,

@@ -63,6 +63,9 @@ pub struct StreamView {
     pub kind: StreamKind,
     /// Whether an operator has declared it. Otherwise it is a group that ends with its last member.
     pub is_declared: bool,
+    /// The tag for `If-Match`. It changes with the settings, and not with the messages.
+    #[serde(default)]
+    pub etag: String,
     /// Topic filters of the messages that it stores.
     pub filters: Vec<String>,
     /// Number of partitions.

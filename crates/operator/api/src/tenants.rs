@@ -28,6 +28,9 @@ pub struct TenantView {
     /// The ban that keeps its clients out. `None`: it is not suspended.
     #[schema(required)]
     pub suspension: Option<BanView>,
+    /// Whether it was deleted, and has not been resumed since.
+    #[serde(default)]
+    pub is_deleted: bool,
     /// Connected clients.
     pub connections: u64,
     /// Sessions, connected or not.

@@ -307,6 +307,7 @@ pub(super) fn retain(
 ) -> ShardCommand {
     let retain = proto::Retain {
         only_if_missing: false,
+        if_tag: None,
         line: None,
         may_sync_later,
         // A copy for a new subscription has no place among the publisher's messages.

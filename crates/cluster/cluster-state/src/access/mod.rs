@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
 
-use crate::MetaEffect;
+use crate::{MetaEffect, tag};
 pub use bans::{Bans, outlasts};
 pub use claim_values::{ClaimValues, fits_level};
 pub use claims::Claims;
@@ -121,7 +121,7 @@ impl AccessState {
         command: ChangeAccess,
         effects: &mut Vec<MetaEffect>,
     ) -> Result<(), &'static str> {
-        if self.requests.contains(&command.request) {
+        if self.has_accepted(command.request) {
             return Ok(());
         }
         self.check(&command)?;
@@ -157,12 +157,34 @@ impl AccessState {
         if let Some(deletion) = command.deletion {
             self.deletions.record(deletion);
         }
+        self.note_accepted(command.request);
+        Ok(())
+    }
+
+    /// Whether a request is the repetition of an accepted one.
+    pub(crate) fn has_accepted(&self, request: u64) -> bool {
+        self.requests.contains(&request)
+    }
+
+    pub(crate) fn note_accepted(&mut self, request: u64) {
         if self.requests.len() >= REQUESTS_KEPT {
             self.requests.pop_front();
         }
-        self.requests.push_back(command.request);
+        self.requests.push_back(request);
         self.is_summary_dirty = true;
-        Ok(())
+    }
+
+    /// The present tag of the user, the ban or the rules that a command changes.
+    fn tag_for(&self, command: &ChangeAccess) -> u64 {
+        let users = command.users.iter().map(|user| &user.name);
+        if let Some(name) = users.chain(&command.removed_users).next() {
+            tag::of_user(self, name)
+        } else if let Some(ban) = command.bans.iter().chain(&command.lifted_bans).next() {
+            let present = self.bans.get(ban.kind(), &ban.value, command.now_ms);
+            present.map_or(tag::ABSENT, tag::of_ban)
+        } else {
+            tag::of_rules(self.rules.text.as_deref())
+        }
     }
 
     /// Tells whether a command concerns only the clients of its users. The first password ends
@@ -182,6 +204,9 @@ impl AccessState {
     }
 
     fn check(&self, command: &ChangeAccess) -> Result<(), &'static str> {
+        if command.if_tag.is_some() && !tag::holds(command.if_tag, self.tag_for(command)) {
+            return Err(tag::CHANGED);
+        }
         self.users.check(&command.users, &command.removed_users)?;
         self.bans
             .check(&command.bans, &command.lifted_bans, command.now_ms)?;

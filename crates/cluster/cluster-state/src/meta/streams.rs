@@ -24,7 +24,7 @@ use super::declaration::{PARTITIONS_MAX, declaration_problems, group_filter};
 use super::{GroupLimit, MetaEffect, MetaState};
 use crate::encoding::{Changes, named};
 use crate::placement::shard_of;
-use crate::protocol;
+use crate::{protocol, tag};
 
 /// Maximum number of declared streams and groups in a cluster. Clients get backlogs for undeclared
 /// groups until there are as many of all kinds together, but those never block a declaration.
@@ -196,6 +196,12 @@ impl MetaState {
     ) -> Result<(), &'static str> {
         let name = command.name;
         let known = self.streams.get(&name).map(|known| Stream::clone(known));
+        if command.if_tag.is_some() && self.access.has_accepted(command.request) {
+            return Ok(());
+        }
+        if !tag::holds(command.if_tag, known.as_ref().map_or(tag::ABSENT, tag::of_stream)) {
+            return Err(tag::CHANGED);
+        }
         let before = known.clone();
         let after = match command.change.ok_or("the command is empty")? {
             Change::Open(open) => Some(self.opened(&name, known, &open)?),
@@ -214,6 +220,9 @@ impl MetaState {
             Change::Delete(delete) if known.ok_or(NO_SUCH_STREAM)?.version == delete.version => None,
             Change::Delete(_) => return Err("the stream has changed meanwhile: try again"),
         };
+        if command.if_tag.is_some() {
+            self.access.note_accepted(command.request);
+        }
         if before != after {
             effects.push(MetaEffect::StreamsChanged);
         }

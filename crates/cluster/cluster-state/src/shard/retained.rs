@@ -19,7 +19,7 @@ use super::sources::SourceCommand;
 use super::tenants::{OWNER_PREFIX, Tally};
 use super::{ApplyContext, ShardState, TenantKey, answer, grace, record, subscribe};
 use crate::encoding::{Changes, named};
-use crate::protocol;
+use crate::{protocol, tag};
 
 /// Filters with more levels are compared with every topic, instead of searched level by level.
 const LEVELS_MAX: usize = 64;
@@ -417,7 +417,9 @@ impl ShardState {
             command.source_gaps.as_deref(),
             SourceCommand::Retain,
         );
-        if command.only_if_missing && present.is_some() {
+        let present_tag = || present.map_or(tag::ABSENT, |one| tag::of_retained(one));
+        let has_changed = command.if_tag.is_some() && !tag::holds(command.if_tag, present_tag());
+        if has_changed || (command.only_if_missing && present.is_some()) {
             return answer::existed(vec![true]);
         }
         if context.protocol >= protocol::DATED_VALUES {

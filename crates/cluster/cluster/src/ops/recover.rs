@@ -385,6 +385,7 @@ fn use_first_stream_id() -> [Command; 2] {
         Command::ChangeStream(ChangeStream {
             name: "$share/recovery/recovery".to_owned(),
             change: Some(change),
+            ..ChangeStream::default()
         })
     })
 }

@@ -14,6 +14,7 @@ use cluster_proto::{
     shard_response::Response,
 };
 use cluster_state::meta::{NO_SUCH_STREAM, declaration_problems};
+use cluster_state::tag;
 use futures_util::future::BoxFuture;
 
 use super::dead_letters::block_body;
@@ -29,7 +30,20 @@ impl Streams {
     ///
     /// # Errors
     /// The declaration is invalid, does not fit the existing stream, or was not confirmed.
-    pub async fn declare(&self, name: &str, mut declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
+    pub async fn declare(&self, name: &str, declare: DeclareStream) -> Result<Arc<Stream>, StreamError> {
+        self.declare_if(name, declare, None).await
+    }
+
+    /// Like `declare`, if the stream has this tag.
+    ///
+    /// # Errors
+    /// As for `declare`, or the stream has another tag.
+    pub async fn declare_if(
+        &self,
+        name: &str,
+        mut declare: DeclareStream,
+        if_tag: Option<u64>,
+    ) -> Result<Arc<Stream>, StreamError> {
         if let Some((_, problem)) = declaration_problems(name, &declare).into_iter().next() {
             return Err(StreamError::Invalid(problem));
         }
@@ -46,7 +60,7 @@ impl Streams {
             check_growth(present, wanted, self.shards.count().into())
                 .map_err(|problem| StreamError::Conflict(format!("{name:?}: {problem}")))?;
         }
-        self.change(name, Change::Declare(declare)).await?;
+        self.change(name, Change::Declare(declare), if_tag).await?;
         self.await_growth(name).await;
         self.sync_shards_of(name).await
     }
@@ -79,7 +93,7 @@ impl Streams {
             return Ok(None);
         }
         // Concurrent requests all pass the check above, so the meta group repeats it.
-        match self.change(name, Change::Open(open)).await {
+        match self.change(name, Change::Open(open), None).await {
             Ok(()) | Err(StreamError::Conflict(_)) => Ok(self.find(name)),
             Err(error) => Err(error),
         }
@@ -88,9 +102,15 @@ impl Streams {
     /// Deletes a stream or a group with its messages.
     ///
     /// # Errors
-    /// The name is unknown, or the change was not confirmed.
-    pub async fn delete(&self, name: &str) -> Result<(), StreamError> {
-        self.close(&*self.find(name).ok_or(StreamError::NotFound)?).await
+    /// The name is unknown, the stream has another tag, or the change was not confirmed.
+    pub async fn delete(&self, name: &str, if_tag: Option<u64>) -> Result<(), StreamError> {
+        let stream = self.find(name).ok_or(StreamError::NotFound)?;
+        if if_tag.is_none() {
+            return self.close(&stream).await;
+        }
+        let version = stream.version;
+        self.change(name, Change::Delete(DeleteStream { version }), if_tag)
+            .await
     }
 
     /// Deletes a stream, unless it has changed or got a member since it was read.
@@ -101,7 +121,7 @@ impl Streams {
         let delete = DeleteStream {
             version: stream.version,
         };
-        match self.change(&stream.name, Change::Delete(delete)).await {
+        match self.change(&stream.name, Change::Delete(delete), None).await {
             // The command may be applied twice.
             Err(StreamError::NotFound) => Ok(()),
             result => result,
@@ -125,7 +145,7 @@ impl Streams {
             rewinds,
             keeps_backlog,
         };
-        self.change(name, Change::Rewind(rewind)).await?;
+        self.change(name, Change::Rewind(rewind), None).await?;
         self.sync_shards_of(name).await.map(drop)
     }
 
@@ -148,7 +168,7 @@ impl Streams {
             return Err(StreamError::Conflict(reason.to_owned()));
         }
         let change = ChangeIntegration { field: Some(field) };
-        self.change(name, Change::Integration(change)).await
+        self.change(name, Change::Integration(change), None).await
     }
 
     /// Gets this node a new epoch as an integration's runner. On return, every node with a lease
@@ -305,11 +325,14 @@ impl Streams {
         &'a self,
         name: &'a str,
         change: Change,
+        if_tag: Option<u64>,
     ) -> BoxFuture<'a, Result<(), StreamError>> {
         Box::pin(async move {
             let command = Command::ChangeStream(ChangeStream {
                 name: name.to_owned(),
                 change: Some(change),
+                if_tag,
+                request: if_tag.map_or(0, |_| rand::random()),
             });
             let (index, response) = self.meta.propose(command, COMMIT_TIMEOUT).await?;
             if response.accepted {
@@ -318,6 +341,7 @@ impl Streams {
             }
             match response.reason.as_str() {
                 NO_SUCH_STREAM => Err(StreamError::NotFound),
+                tag::CHANGED => Err(StreamError::Changed),
                 reason => Err(StreamError::Conflict(format!("{name:?}: {reason}"))),
             }
         })

@@ -191,7 +191,9 @@ impl Streams {
             stream: stream.id,
             growth: Some(growth.clone()),
         };
-        self.change(&stream.name, Change::Advance(advance)).await.ok()
+        self.change(&stream.name, Change::Advance(advance), None)
+            .await
+            .ok()
     }
 
     /// Waits until all messages for the old number of partitions are stored.

@@ -24,7 +24,7 @@ use broker::auth::revoked_tokens::revoked_ms;
 use cluster::access::{ChangeError, refusal};
 use cluster::proto::{BanKind, ChangeAccess};
 use cluster::protocol::CLIENT_KINDS;
-use cluster::{Clock, Cluster, Date, TenantKey};
+use cluster::{Clock, Cluster, Date, TenantKey, tag};
 use tracing::{info, warn};
 
 pub(super) use bans::ban_view;
@@ -144,6 +144,13 @@ impl Lists {
                           version 0.8.0 on all nodes: finish the upgrade";
             return Err(AdminError::Conflict(reason.to_owned()));
         }
+        let objects = change.users.len() + change.removed_users.len() + change.bans.len();
+        let is_one = objects == 1 || change.rules.is_some() || !change.lifted_bans.is_empty();
+        if change.if_tag.is_some() && !is_one {
+            return Err(AdminError::invalid(
+                "a request with a condition must change one user or ban, or the rules",
+            ));
+        }
         change.request = rand::random();
         let claims = change.users.iter_mut().flat_map(|user| &mut user.claims);
         let added = claims.flat_map(|claim| &mut claim.added);
@@ -158,6 +165,7 @@ impl Lists {
                 ChangeError::Refused(reason) if [refusal::NO_USER, refusal::NO_BAN].contains(&&*reason) => {
                     AdminError::NotFound(reason)
                 }
+                ChangeError::Refused(reason) if reason == tag::CHANGED => AdminError::Changed,
                 ChangeError::Refused(reason) => AdminError::Conflict(reason),
                 other => AdminError::Unavailable(other.to_string()),
             })

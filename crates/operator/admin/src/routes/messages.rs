@@ -11,12 +11,14 @@ use axum::response::{ErrorResponse, NoContent, Response};
 use broker::operator::{self, KEY_PROPERTY, NewMessage, Operator, ReceiptTally, ReplyWaiter};
 use broker::operator::{WaitingPlace, WatchError, beginning};
 use cluster::proto::Publication;
+use cluster::tag;
 use futures_util::stream::unfold;
 use mqtt_codec::MessageProperties;
 use mqtt_topic::{TopicFilter, TopicName};
 use tokio::time::Instant;
 use tracing::info;
 
+use super::conditions::{Condition, Tagged, etag};
 use super::saved::{Lines, decode_content, properties_text};
 use super::tree::nothing_matches;
 use super::warned::Warned;
@@ -87,14 +89,17 @@ pub(crate) async fn retained_message(
     scope: Scope,
     this: ThisNode,
     Query(OneTopic { topic }): Query<OneTopic>,
-) -> Reply<RetainedView> {
+) -> Result<Tagged<Json<RetainedView>>, AdminError> {
     scope.check_topic(&topic)?;
     let operator = this.operator()?;
     TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
     let found = operator.cluster().shards().retained(&topic, 1).await;
     let found = found.map_err(AdminError::unavailable)?;
-    match found.first() {
-        Some(message) => Ok(Json(retained_view(&operator, message, true))),
+    match found
+        .first()
+        .map(|message| retained_view(&operator, message, true))
+    {
+        Some(view) => Ok(Tagged(Some(view.etag.clone()), Json(view))),
         None => Err(AdminError::NotFound(format!(
             "topic `{topic}` has no retained message"
         ))),
@@ -104,13 +109,14 @@ pub(crate) async fn retained_message(
 pub(crate) async fn delete_retained(
     scope: Scope,
     this: ThisNode,
+    Condition(if_tag): Condition,
     Query(OneTopic { topic }): Query<OneTopic>,
 ) -> Result<Warned<NoContent>, AdminError> {
     scope.check_topic(&topic)?;
     let operator = this.ready()?;
     TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
     let found = operator.cluster().shards().retained(&topic, 1).await;
-    if found.map_err(AdminError::unavailable)?.is_empty() {
+    if found.map_err(AdminError::unavailable)?.is_empty() && if_tag.is_none() {
         let warning = nothing_matches(&operator, &this.config, &topic).await;
         return Ok(Warned(vec![warning], NoContent));
     }
@@ -118,7 +124,7 @@ pub(crate) async fn delete_retained(
         topic,
         ..Message::default()
     };
-    let outcomes = retain_and_audit(&operator, vec![nothing], false, &[]).await?;
+    let outcomes = retain_and_audit(&operator, vec![nothing], false, if_tag, &[]).await?;
     match outcomes.into_iter().next() {
         Some(operator::Outcome::Done(_)) => Ok(Warned(Vec::new(), NoContent)),
         Some(
@@ -304,6 +310,7 @@ pub(crate) async fn retain(
     this: ThisNode,
     Query(RetainQuery { only_missing }): Query<RetainQuery>,
     Lines(lines): Lines,
+    Condition(if_tag): Condition,
     Json(messages): Json<Messages>,
 ) -> Result<OutcomeResponse, AdminError> {
     let messages = checked(messages)?;
@@ -324,7 +331,7 @@ pub(crate) async fn retain(
     }
     let operator = this.ready()?;
     let topics = topics_of(&messages);
-    let outcomes = retain_and_audit(&operator, messages, only_missing, &lines).await?;
+    let outcomes = retain_and_audit(&operator, messages, only_missing, if_tag, &lines).await?;
     let outcomes = topics
         .into_iter()
         .zip(outcomes)
@@ -337,15 +344,24 @@ async fn retain_and_audit(
     operator: &Operator,
     messages: Vec<Message>,
     only_missing: bool,
+    if_tag: Option<u64>,
     lines: &[cluster::proto::SavedLine],
 ) -> Result<Vec<operator::Outcome>, AdminError> {
+    if if_tag.is_some() && messages.len() > 1 {
+        return Err(AdminError::invalid(
+            "a request with a condition must have one message",
+        ));
+    }
     let deletions: Vec<Option<String>> = messages
         .iter()
         .map(|message| message.payload.is_empty().then(|| message.topic.clone()))
         .collect();
     let outcomes = operator
-        .retain(new_messages(messages, None)?, only_missing, lines)
+        .retain(new_messages(messages, None)?, only_missing, if_tag, lines)
         .await;
+    if if_tag.is_some() && matches!(outcomes[..], [operator::Outcome::Done(false)]) {
+        return Err(AdminError::Changed);
+    }
     let mut topics: Vec<String> = Vec::new();
     for (topic, outcome) in deletions.into_iter().zip(&outcomes) {
         if matches!(outcome, operator::Outcome::Done(_)) {
@@ -530,6 +546,7 @@ pub(super) fn retained_view(operator: &Operator, message: &Publication, full: bo
         properties: full.then(|| properties_text(message)).flatten(),
         expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
         publisher: message.publisher.clone(),
+        etag: etag(tag::of_retained(message)),
         stored_at_ms: (message.retained_at_s != 0).then(|| u64::from(message.retained_at_s) * 1000),
     }
 }

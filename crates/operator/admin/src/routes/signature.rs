@@ -11,6 +11,7 @@ use axum::response::{ErrorResponse, NoContent, Response};
 use bytes::Bytes;
 
 use super::access_lists::Lists;
+use super::conditions::{Condition, Tagged};
 use super::saved::Lines;
 use super::warned::Warned;
 use crate::audit::Published;
@@ -78,6 +79,7 @@ arguments! {
     for<T> (Extension<T>) => Rest;
     for<T> (ConnectInfo<T>) => Rest;
     (Result<Bytes, BytesRejection>) => Rest;
+    (Condition) => Rest;
     (HeaderMap) => Rest;
     (Lines) => Rest;
     (Lists) => Rest;
@@ -97,6 +99,7 @@ macro_rules! answers {
 answers! {
     for<T> (Json<T>) => T;
     for<T: Answer> (Result<T, AdminError>) => T::Body;
+    for<T: Answer> (Tagged<T>) => T::Body;
     for<T: Answer> (Warned<T>) => T::Body;
     for<T> ((StatusCode, Json<T>)) => T;
     for<T> ((StatusCode, Extension<Published>, Json<T>)) => T;

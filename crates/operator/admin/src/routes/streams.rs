@@ -16,14 +16,15 @@ use axum::response::NoContent;
 use broker::operator::Operator;
 use cluster::proto::change_integration::Field;
 use cluster::proto::{DeclareStream, OffsetRecord, PartitionFacts, Publication, SessionQuery, Stream};
-use cluster::{StreamError, StreamStatus};
+use cluster::{StreamError, StreamStatus, tag};
 use mqtt_topic::expand_queue;
 use tokio::sync::Mutex;
 use tracing::info;
 
+use super::conditions::{Condition, Tagged, etag};
 use super::warned::Warned;
 use crate::error::AdminError;
-use crate::http::{Done, Json, Query, Reply};
+use crate::http::{Done, Json, Query};
 use crate::last_known::stream_status;
 use crate::node::ThisNode;
 use crate::scope::Scope;
@@ -39,7 +40,7 @@ pub(crate) async fn streams(
     scope: Scope,
     this: ThisNode,
     Query(query): Query<StreamsQuery>,
-) -> Reply<StreamList> {
+) -> Result<Tagged<Json<StreamList>>, AdminError> {
     let operator = this.operator()?;
     let name = query.name.as_deref().map(expand_queue);
     name.iter()
@@ -63,13 +64,18 @@ pub(crate) async fn streams(
     let streams: Vec<_> = wanted.map(view).collect();
     match name {
         Some(name) if streams.is_empty() => Err(not_found(&name)),
-        _ => Ok(Json(StreamList { streams })),
+        Some(_) => Ok(Tagged(
+            Some(streams[0].etag.clone()),
+            Json(StreamList { streams }),
+        )),
+        None => Ok(Tagged(None, Json(StreamList { streams }))),
     }
 }
 
 pub(crate) async fn declare_stream(
     scope: Scope,
     this: ThisNode,
+    Condition(if_tag): Condition,
     Json(request): Json<StreamDeclaration>,
 ) -> Result<Warned<NoContent>, AdminError> {
     let operator = this.ready()?;
@@ -85,9 +91,14 @@ pub(crate) async fn declare_stream(
             "{name:?} belongs to an integration: change its section in the configuration"
         )));
     }
-    let declaration = declaration_of(request, &streams.find(&name).unwrap_or_default())?;
+    let present = streams.find(&name);
+    // The declaration is completed from this state, so the condition has to hold for it as well.
+    if !tag::holds(if_tag, present.as_deref().map_or(tag::ABSENT, tag::of_stream)) {
+        return Err(AdminError::Changed);
+    }
+    let declaration = declaration_of(request, &present.unwrap_or_default())?;
     let wanted_partitions = declaration.partitions.unwrap_or(0) as usize;
-    let stream = streams.declare(&name, declaration).await;
+    let stream = streams.declare_if(&name, declaration, if_tag).await;
     let stream = stream.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream declared", name = ?name, filters = ?stream.filters,
         keep_for_s = stream.keep_for_ms / 1000, bytes_max = stream.bytes_max,
@@ -165,12 +176,17 @@ async fn without_tenant(operator: &Operator, filters: &[String]) -> Vec<String> 
     warnings
 }
 
-pub(crate) async fn delete_stream(scope: Scope, this: ThisNode, Query(query): Query<OneStream>) -> Done {
+pub(crate) async fn delete_stream(
+    scope: Scope,
+    this: ThisNode,
+    Condition(if_tag): Condition,
+    Query(query): Query<OneStream>,
+) -> Done {
     let operator = this.ready()?;
     let name = expand_queue(&query.name);
     scope.check_stream(&operator, &name)?;
     integrations::refuse_if_configured(&operator, &name).await?;
-    let deleted = operator.cluster().streams().delete(&name).await;
+    let deleted = operator.cluster().streams().delete(&name, if_tag).await;
     deleted.map_err(|error| failure(&name, &error))?;
     info!(target: "audit", event = "stream deleted", name = ?name);
     Ok(NoContent)
@@ -245,6 +261,7 @@ fn stream_view(status: &StreamStatus, config_differences: Vec<ConfigDifference>,
         name: stream.name.clone(),
         kind: kind_of(stream),
         is_declared: stream.is_declared,
+        etag: etag(tag::of_stream(stream)),
         filters: stream.filters.clone(),
         partitions: stream.shards.len() as u32,
         key: key_of(stream),
@@ -357,6 +374,7 @@ fn failure(name: &str, error: &StreamError) -> AdminError {
         StreamError::NotFound => not_found(name),
         StreamError::Invalid(_) => AdminError::Invalid(reason),
         StreamError::Conflict(_) => AdminError::Conflict(reason),
+        StreamError::Changed => AdminError::Changed,
         StreamError::Unavailable(_) => AdminError::Unavailable(reason),
     }
 }

@@ -75,6 +75,7 @@ async fn only(this: &ThisNode, scope: &Scope, operator: &Operator, name: &str) -
     }
     if let (Some(_), Some(suspension)) = (scope.tenant(), &mut page.items[0].suspension) {
         suspension.reason.clear();
+        suspension.etag.clear();
     }
     page
 }
@@ -160,8 +161,13 @@ fn view(operator: &Operator, usage: TenantUsage, streams: Amount) -> TenantView 
         }
     };
     let settings = operator.tenant_settings();
+    let suspension = ban.map(|ban| ban_view(&ban, &cluster.clock(), now_ms));
+    let deleted_ms = cluster.read_access(|state| state.deleted_ms(&usage.name));
     TenantView {
-        suspension: ban.map(|ban| ban_view(&ban, &cluster.clock(), now_ms)),
+        is_deleted: suspension
+            .as_ref()
+            .is_some_and(|ban| deleted_ms >= Some(ban.since_ms)),
+        suspension,
         connections: usage.connections,
         sessions: usage.sessions,
         queued: volume(usage.queued),

@@ -88,6 +88,7 @@ pub(super) fn write(saver: &mut Saver<'_>, filters: &[String]) -> anyhow::Result
             let page = fetch_page(saver.ctl, filter, after)?;
             for mut message in items(&page).iter().cloned() {
                 expiry::add_date(&mut message);
+                message.as_object_mut().and_then(|keys| keys.remove("etag"));
                 saver.lines.write_line(&message)?;
                 count += 1;
             }

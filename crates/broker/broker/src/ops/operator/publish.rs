@@ -412,11 +412,12 @@ impl Operator {
 
     /// Sets or deletes retained messages without delivering them, for backups and clean-up. With
     /// `only_missing`, a topic keeps its message, and the outcome is `Done(false)`. So it is for a
-    /// message whose entry in `lines` was restored before.
+    /// message whose entry in `lines` was restored before, or whose topic lacks the tag `if_tag`.
     pub async fn retain(
         &self,
         messages: Vec<NewMessage>,
         only_missing: bool,
+        if_tag: Option<u64>,
         lines: &[SavedLine],
     ) -> Vec<Outcome> {
         let retained = messages.into_iter().map(|message| NewMessage {
@@ -427,10 +428,19 @@ impl Operator {
             live, mut outcomes, ..
         } = self.validate(Source::Restore, retained.collect()).await;
         // This comes first, because a repeated request no longer finds the deleted messages.
-        if !only_missing && let Err(error) = self.tell_bridges(&live).await {
+        if !only_missing
+            && if_tag.is_none()
+            && let Err(error) = self.tell_bridges(&live).await
+        {
             return vec![Outcome::Failed(error.to_string()); outcomes.len()];
         }
-        self.store(&live, only_missing, lines, &mut outcomes).await;
+        self.store(&live, only_missing, if_tag, lines, &mut outcomes)
+            .await;
+        // A deletion with a condition must not reach a bridge before the shard has accepted it.
+        let is_accepted = if_tag.is_some() && matches!(outcomes[..], [Outcome::Done(true)]);
+        if is_accepted && let Err(error) = self.tell_bridges(&live).await {
+            return vec![Outcome::Failed(error.to_string())];
+        }
         self.fail_without_lease(outcomes.iter_mut());
         outcomes
     }
@@ -443,7 +453,7 @@ impl Operator {
         });
         for (topic, outcome) in topics
             .iter()
-            .zip(self.retain(deletions.collect(), false, &[]).await)
+            .zip(self.retain(deletions.collect(), false, None, &[]).await)
         {
             if let Outcome::Refused(reason) | Outcome::Failed(reason) = outcome {
                 return Err(format!(
@@ -607,6 +617,7 @@ impl Operator {
         &self,
         messages: &[Option<LiveMessage>],
         only_if_missing: bool,
+        if_tag: Option<u64>,
         lines: &[SavedLine],
         outcomes: &mut [Outcome],
     ) {
@@ -617,6 +628,7 @@ impl Operator {
             let retain = Command::Retain(proto::Retain {
                 publication: Some(cluster.shards().dated(stored)),
                 only_if_missing,
+                if_tag,
                 line,
                 ..proto::Retain::default()
             });

@@ -81,7 +81,7 @@ async fn remove_some(
     }
     // Once only, since a group starts again if it has a member without a tenant.
     for name in streams(operator, space) {
-        match operator.cluster().streams().delete(&name).await {
+        match operator.cluster().streams().delete(&name, None).await {
             Ok(_) | Err(StreamError::NotFound) => removed.streams.push(name),
             Err(error) => return Err(error.to_string()),
         }

@@ -51,7 +51,7 @@ async fn retain_stores_messages_without_delivering_them() {
     let topics = ["a/1", "a/2", "b/1"];
     let sent = topics.map(|topic| message(topic, "x", 1)).to_vec();
     assert_eq!(
-        operator.retain(sent, false, &[]).await,
+        operator.retain(sent, false, None, &[]).await,
         vec![Outcome::Done(true); 3]
     );
     assert_eq!(received(&client), []);
@@ -66,7 +66,9 @@ async fn retain_stores_messages_without_delivering_them() {
     };
     assert_eq!(page("").await, ["a/1", "a/2"]);
     assert_eq!(page("a/2").await, ["b/1"]);
-    operator.retain(vec![message("a/1", "", 0)], false, &[]).await;
+    operator
+        .retain(vec![message("a/1", "", 0)], false, None, &[])
+        .await;
     assert_eq!(page("").await, ["a/2", "b/1"]);
 }
 

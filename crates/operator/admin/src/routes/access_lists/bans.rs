@@ -7,12 +7,13 @@ use access::Cidr;
 use access_lists::bans;
 use api::{BanQuery, BanRequest, BanView, ListPage, ListQuery};
 use cluster::proto::{Ban, BanKind, ChangeAccess, SessionQuery, has_part};
-use cluster::{ClusterClock, DIGEST_PREFIX, shown_user};
+use cluster::{ClusterClock, DIGEST_PREFIX, shown_user, tag};
 use tracing::info;
 
 use super::{Changed, Lists, invalid, page};
 use crate::http::{Json, Query};
 use crate::node::ThisNode;
+use crate::routes::conditions::{Condition, etag};
 
 /// The time for which a ban may wait for the search of its clients.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,6 +44,7 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
 pub(crate) async fn ban(
     this: ThisNode,
     lists: Lists,
+    Condition(if_tag): Condition,
     Query(query): Query<BanQuery>,
     Json(mut request): Json<BanRequest>,
 ) -> Changed {
@@ -56,7 +58,9 @@ pub(crate) async fn ban(
     let mut changed = lists
         .commit(ChangeAccess {
             bans,
-            keeps_longer_bans: !query.replace,
+            // A caller that names the present ban means to replace it.
+            keeps_longer_bans: !query.replace && if_tag.is_none(),
+            if_tag,
             ..ChangeAccess::default()
         })
         .await?;
@@ -107,18 +111,28 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
     }
 }
 
-pub(crate) async fn lift_ban(lists: Lists, Query(mut request): Query<BanRequest>) -> Changed {
+pub(crate) async fn lift_ban(
+    lists: Lists,
+    Condition(if_tag): Condition,
+    Query(mut request): Query<BanRequest>,
+) -> Changed {
     if request.kind.eq_ignore_ascii_case("user") {
         request.value = shown_user(&request.value).into_owned();
     }
     let lifted_bans = stored_forms(&lists, bans::checked(&request, lists.now_ms()).map_err(invalid)?);
-    let changed = lists
+    let is_token = lifted_bans[0].kind() == BanKind::Token;
+    let mut changed = lists
         .commit(ChangeAccess {
             lifted_bans,
+            if_tag,
             ..ChangeAccess::default()
         })
         .await?;
     info!(target: "audit", event = "ban lifted", kind = request.kind, value = ?shown_user(&request.value));
+    if is_token {
+        let warning = "the deleted tenant's old token works again, also for a new tenant of that name";
+        changed.0.push(warning.to_owned());
+    }
     Ok(changed)
 }
 
@@ -150,6 +164,7 @@ pub(in crate::routes) fn ban_view(ban: &Ban, clock: &ClusterClock, now_ms: u64) 
         kind: bans::kind_name(ban.kind()).to_owned(),
         value: shown_value(ban).into_owned(),
         reason: ban.reason.clone(),
+        etag: etag(tag::of_ban(ban)),
         since_ms: clock.date_of(ban.since_ms).unix_ms(),
         until_ms: ban.until_ms.map(|end| clock.date_of(end).unix_ms()),
         expires_in_s: ban.until_ms.map(|end| end.saturating_sub(now_ms).div_ceil(1000)),

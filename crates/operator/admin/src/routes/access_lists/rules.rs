@@ -7,18 +7,20 @@ use access_lists::rule_warnings;
 use api::{NewRules, ProposedRules, RulesHistory, RulesPreview, RulesRollback, RulesVersion, RulesView};
 use broker::config::WideSubscriptions;
 use cluster::proto::{ChangeAccess, EarlierRules, RulesChange};
+use cluster::tag;
 
 use super::preview::{self, Comparison};
 use super::{Changed, Lists, invalid, on_worker};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
+use crate::routes::conditions::{Condition, Tagged, etag};
 use crate::routes::saved::Lines;
 
 const STALE_FILE: &str = "this node has failed to load its changed files, so the previous version of the file \
     of rules applies: `flotilla ctl config reload` shows the mistakes";
 
-pub(crate) async fn rules(lists: Lists) -> Reply<RulesView> {
+pub(crate) async fn rules(lists: Lists) -> Result<Tagged<Json<RulesView>>, AdminError> {
     let mut view = list(&lists);
     let is_file_stale = view.file.is_some() && lists.cluster.ops().has_failed_reload();
     let warned = tokio::task::spawn_blocking(move || {
@@ -26,7 +28,7 @@ pub(crate) async fn rules(lists: Lists) -> Reply<RulesView> {
         if is_file_stale {
             view.warnings.push(STALE_FILE.to_owned());
         }
-        Json(view)
+        Tagged(Some(view.etag.clone()), Json(view))
     });
     warned.await.map_err(AdminError::unavailable)
 }
@@ -37,21 +39,28 @@ pub(super) fn list(lists: &Lists) -> RulesView {
     RulesView {
         enabled: rules.text.is_some(),
         revision: rules.revision,
+        etag: etag(tag::of_rules(rules.text.as_deref())),
         items: rules.text().lines().map(str::to_owned).collect(),
         file: lists.rules_file.clone(),
         warnings: Vec::new(),
     }
 }
 
-pub(crate) async fn set_rules(lists: Lists, Lines(lines): Lines, Json(new): Json<NewRules>) -> Changed {
+pub(crate) async fn set_rules(
+    lists: Lists,
+    Condition(if_tag): Condition,
+    Lines(lines): Lines,
+    Json(new): Json<NewRules>,
+) -> Changed {
     let mut change = on_worker(move || change(Some(&new.items), new.revision)).await?;
     change.line = lines.first().copied();
+    change.if_tag = if_tag;
     lists.commit(change).await
 }
 
-pub(crate) async fn disable_rules(lists: Lists) -> Changed {
+pub(crate) async fn disable_rules(lists: Lists, Condition(if_tag): Condition) -> Changed {
     let change = change(None, None).map_err(invalid)?;
-    lists.commit(change).await
+    lists.commit(ChangeAccess { if_tag, ..change }).await
 }
 
 pub(crate) async fn preview_rules(
@@ -114,7 +123,11 @@ pub(crate) async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
     history.await.map(Json)
 }
 
-pub(crate) async fn roll_back_rules(lists: Lists, Json(rollback): Json<RulesRollback>) -> Changed {
+pub(crate) async fn roll_back_rules(
+    lists: Lists,
+    Condition(if_tag): Condition,
+    Json(rollback): Json<RulesRollback>,
+) -> Changed {
     let rules = lists.cluster.read_access(|state| {
         let is_meant = |rules: &&EarlierRules| rollback.to.is_none_or(|revision| revision == rules.revision);
         Some(RulesChange {
@@ -129,6 +142,7 @@ pub(crate) async fn roll_back_rules(lists: Lists, Json(rollback): Json<RulesRoll
     lists
         .commit(ChangeAccess {
             rules,
+            if_tag,
             ..ChangeAccess::default()
         })
         .await

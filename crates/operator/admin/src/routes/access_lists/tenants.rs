@@ -11,19 +11,21 @@ use super::{Changed, Lists, invalid};
 use crate::error::AdminError;
 use crate::http::Json;
 use crate::node::ThisNode;
+use crate::routes::conditions::Condition;
 use crate::routes::tenants::space_of;
 
 pub(crate) async fn suspend_tenant(
     this: ThisNode,
     lists: Lists,
+    Condition(if_tag): Condition,
     Path(name): Path<String>,
     Json(request): Json<Suspend>,
 ) -> Changed {
     space_of(&this.operator()?, &name)?;
-    suspend(&lists, &name, request.reason).await
+    suspend(&lists, &name, request.reason, if_tag).await
 }
 
-pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String) -> Changed {
+pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String, if_tag: Option<u64>) -> Changed {
     let request = BanRequest {
         kind: bans::kind_name(BanKind::Tenant).to_owned(),
         value: tenant.to_owned(),
@@ -32,6 +34,7 @@ pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String) -> Chan
     };
     let change = ChangeAccess {
         bans: vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?],
+        if_tag,
         ..ChangeAccess::default()
     };
     let changed = lists.commit(change).await?;
@@ -39,7 +42,11 @@ pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String) -> Chan
     Ok(changed)
 }
 
-pub(crate) async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> Changed {
+pub(crate) async fn resume_tenant(
+    lists: Lists,
+    Condition(if_tag): Condition,
+    Path(tenant): Path<String>,
+) -> Changed {
     let Some(suspension) = suspension(&lists, &tenant) else {
         return Err(AdminError::NotFound(format!(
             "the tenant {tenant:?} is not suspended"
@@ -53,6 +60,7 @@ pub(crate) async fn resume_tenant(lists: Lists, Path(tenant): Path<String>) -> C
     }
     let change = ChangeAccess {
         lifted_bans: vec![suspension],
+        if_tag,
         ..ChangeAccess::default()
     };
     let mut changed = lists.commit(change).await?;

@@ -21,6 +21,7 @@ use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
 use crate::node::ThisNode;
+use crate::routes::conditions::Condition;
 use crate::routes::saved::Lines;
 
 /// Users or bans in one log entry. Applying them takes about a millisecond.
@@ -33,6 +34,7 @@ pub(crate) async fn import_list(
     Path(list): Path<List>,
     Query(query): Query<ImportQuery>,
     Lines(lines): Lines,
+    Condition(if_tag): Condition,
     file: Result<Bytes, BytesRejection>,
 ) -> Result<Warned<Json<Imported>>, AdminError> {
     let file = body(list, file)?;
@@ -56,9 +58,33 @@ pub(crate) async fn import_list(
     let mut warnings = Vec::new();
     for (index, mut change) in changes.into_iter().enumerate() {
         change.line = lines.get(index).copied();
+        change.if_tag = if_tag;
+        warnings.extend(without_login(&lists, &change));
         warnings.extend(lists.commit(change).await?.0);
     }
     Ok(Warned(warnings.clone(), Json(Imported { imported, warnings })))
+}
+
+/// Warns of new users that have no password, if clients need one.
+fn without_login(lists: &Lists, change: &ChangeAccess) -> Option<String> {
+    let (around, users) = (&lists.around, &change.users);
+    let is_in_file = |name: &str| around.password_file.as_ref().is_some_and(|file| file.knows(name));
+    lists.cluster.read_access(|state| {
+        let needs_password = state.has_passwords() || users.iter().any(|user| !user.hashes().is_empty());
+        let names = users
+            .iter()
+            .filter(|user| user.hashes().is_empty())
+            .map(|user| user.name.as_str());
+        let names =
+            Vec::from_iter(names.filter(|name| state.users().get(name).is_none() && !is_in_file(name)));
+        let first = names
+            .first()
+            .filter(|_| needs_password && !around.has_other_logins)?;
+        Some(format!(
+            "new users that cannot log in until they get a password: {}, such as {first:?}",
+            names.len()
+        ))
+    })
 }
 
 pub(crate) async fn preview_rules_import(

@@ -11,9 +11,10 @@ use axum::extract::{ConnectInfo, Path};
 use axum::response::NoContent;
 use cluster::access::{AccessState, ClaimValues, User, refusal};
 use cluster::proto::{ChangeAccess, ClaimChange, has_part};
-use cluster::shown_user;
+use cluster::{shown_user, tag};
 use tracing::info;
 
+use super::super::conditions::{Condition, Tagged, etag};
 use super::super::warned::Warned;
 use super::{Changed, Lists, on_worker_for, page, permit_hashes, refuse_objections, timers};
 use crate::access::{Granted, Peer};
@@ -94,9 +95,9 @@ pub(crate) async fn user(
     this: ThisNode,
     lists: Lists,
     Path(name): Path<String>,
-) -> Reply<UserView> {
+) -> Result<Tagged<Json<UserView>>, AdminError> {
     scope.check_user(&this.operator()?, &name)?;
-    find(&lists, &name).map(Json)
+    find(&lists, &name).map(|user| Tagged(Some(user.etag.clone()), Json(user)))
 }
 
 fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
@@ -110,6 +111,7 @@ pub(crate) async fn add_user(
     scope: Scope,
     this: ThisNode,
     lists: Lists,
+    Condition(if_tag): Condition,
     Json(user): Json<UserRequest>,
 ) -> Changed {
     check_tenants_user(&this, &scope, &user.name, &user)?;
@@ -124,13 +126,14 @@ pub(crate) async fn add_user(
         is_full,
         &format!("give a tenant more than {TENANT_USERS_MAX} users"),
     )?;
-    store(&lists, &scope, user, false).await
+    store(&lists, &scope, user, false, if_tag).await
 }
 
 pub(crate) async fn change_user(
     scope: Scope,
     this: ThisNode,
     lists: Lists,
+    Condition(if_tag): Condition,
     Path(name): Path<String>,
     Json(user): Json<UserRequest>,
 ) -> Changed {
@@ -138,7 +141,7 @@ pub(crate) async fn change_user(
     if !user.name.is_empty() && user.name != name {
         return Err(AdminError::invalid("a user cannot be renamed: add a new one"));
     }
-    store(&lists, &scope, UserRequest { name, ..user }, true).await
+    store(&lists, &scope, UserRequest { name, ..user }, true, if_tag).await
 }
 
 /// A tenant changes only its own users, and nothing about the logins of others.
@@ -176,7 +179,13 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
 }
 
 /// Changes a user that `exists`, or adds one that does not.
-async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool) -> Changed {
+async fn store(
+    lists: &Lists,
+    scope: &Scope,
+    mut user: UserRequest,
+    exists: bool,
+    if_tag: Option<u64>,
+) -> Changed {
     let had_scram = lists
         .cluster
         .read_access(|state| state.users().get(&user.name).is_some_and(has_scram));
@@ -195,6 +204,7 @@ async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool
     let changed = lists
         .commit(ChangeAccess {
             users: vec![change.clone()],
+            if_tag,
             ..ChangeAccess::default()
         })
         .await?;
@@ -217,6 +227,7 @@ pub(crate) async fn remove_user(
     scope: Scope,
     this: ThisNode,
     lists: Lists,
+    Condition(if_tag): Condition,
     Path(name): Path<String>,
     Query(query): Query<RemovalQuery>,
 ) -> Changed {
@@ -230,7 +241,7 @@ pub(crate) async fn remove_user(
     if query.cancel_timers && this.config.tenants.is_on() {
         timers::check_one_tenant(&operator, &name).await?;
     }
-    let removed = remove(&lists, &name, query.force).await;
+    let removed = remove(&lists, &name, query.force, if_tag).await;
     if !query.cancel_timers {
         let mut removed = removed?;
         let are_on = this.config.mqtt.delayed_messages;
@@ -266,8 +277,12 @@ pub(super) async fn check_removal(lists: &Lists, name: &str) -> Result<(), Admin
     refuse_objections(&review.objections)
 }
 
-pub(super) async fn remove(lists: &Lists, name: &str, force: bool) -> Changed {
-    let changed = lists.commit_with(removal(name), force).await?;
+pub(super) async fn remove(lists: &Lists, name: &str, force: bool, if_tag: Option<u64>) -> Changed {
+    let change = ChangeAccess {
+        if_tag,
+        ..removal(name)
+    };
+    let changed = lists.commit_with(change, force).await?;
     info!(target: "audit", event = "user removed", user = ?name);
     Ok(changed)
 }
@@ -308,6 +323,7 @@ fn user_view(lists: &Lists, state: &AccessState, name: &str, user: &User, with_h
         claims: state.claims().of(name).iter().map(claim).collect(),
         hash: hashes_of(user).next().map(|hash| hash.algorithm().to_owned()),
         scram: has_scram(user),
+        etag: etag(tag::of_user(state, name)),
         password_hash: user.hashes().filter(|_| with_hashes).map(str::to_owned),
     }
 }
