@@ -5,6 +5,7 @@ mod alarms;
 mod answers;
 mod api;
 mod commands;
+mod conditions;
 mod configured_streams;
 mod control_characters;
 mod ctl;

@@ -6,11 +6,11 @@ use api::{BanQuery, BanRequest, BanView, List, ListQuery, routes};
 use clap::{Args, Subcommand};
 use config::TimeSpan;
 
-use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::columns::Column;
 use super::list::fetch_all;
 use super::transfer::{self, ExportFlags, ImportFlags};
+use super::{Ctl, harm};
 use terminal::{cell, span};
 
 #[derive(Debug, Default, PartialEq, Args)]
@@ -103,7 +103,10 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
                 reason: reason.clone().unwrap_or_default(),
                 duration_s: duration.map(|duration| duration.get().as_secs()),
             };
+            let (user, address) = (target.user.as_deref(), target.address.as_deref());
+            let note = user.or(address).and_then(|_| harm::connected(ctl, user, address));
             ctl.send(routes::ban(&BanQuery { replace: *replace }, &ban))?;
+            harm::print(note);
             if let Some(name) = target.client.as_deref().or(target.user.as_deref()) {
                 warn_of_unlikely_name(name);
             }

@@ -13,7 +13,7 @@ use terminal::{cell, facts, span, table};
 use super::arguments::{ClientFlags, ClientsCommand, Noun};
 use super::columns::{Column, table_of};
 use super::list::{fetch_all, print_notes};
-use super::{Ctl, parse, refusals, story, success, success_body, typed};
+use super::{Ctl, harm, parse, refusals, story, success, success_body, typed};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> anyhow::Result<ExitCode> {
     let Some(command) = noun.command() else {
@@ -30,7 +30,12 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
             } else {
                 SessionAction::Keep
             };
-            ctl.change(routes::disconnect(client, &DisconnectQuery { session }))
+            let note = end_session.then(|| harm::of_session(ctl, client)).flatten();
+            harm::change(
+                ctl,
+                note,
+                routes::disconnect(client, &DisconnectQuery { session }),
+            )
         }
         ClientsCommand::Subscribe { client, filter, qos } => {
             let request = NewSubscription {

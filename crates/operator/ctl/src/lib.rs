@@ -23,6 +23,7 @@ mod dead_letters;
 mod deletion;
 mod drain;
 mod endpoint;
+mod harm;
 pub mod http;
 mod integrations;
 pub mod kubernetes;

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::backup_streams::status_of;
 use super::transfer::{self, ExportFlags, ImportFlags};
-use super::{Ctl, Refused, success};
+use super::{Ctl, Refused, harm, success};
 use access_lists::rules;
 use terminal::{cell, plain, span, table};
 
@@ -96,8 +96,9 @@ pub(super) fn print_warnings(warnings: &[String]) {
     }
 }
 
-/// Stores edited rules, unless somebody else has changed them since they were read.
-fn store(ctl: &Ctl<'_>, rules: &RulesView, dry_run: DryRun) -> anyhow::Result<ExitCode> {
+/// Stores edited rules, unless somebody else has changed them since they were read. If the
+/// change `may_deny` anything, it says how many sessions lose rights.
+fn store(ctl: &Ctl<'_>, rules: &RulesView, may_deny: bool, dry_run: DryRun) -> anyhow::Result<ExitCode> {
     if dry_run.is_set {
         return preview::show(ctl, Some(rules.items.clone()));
     }
@@ -105,7 +106,9 @@ fn store(ctl: &Ctl<'_>, rules: &RulesView, dry_run: DryRun) -> anyhow::Result<Ex
         items: rules.items.clone(),
         revision: Some(rules.revision),
     };
+    let note = may_deny.then(|| harm::of_rules(ctl, &new.items)).flatten();
     ctl.send(routes::set_rules(&new))?;
+    harm::print(note);
     transfer::warn_of_first_rules(rules);
     ctl.done()
 }
@@ -180,7 +183,12 @@ fn roll_back(ctl: &Ctl<'_>, revision: Option<u64>, dry_run: DryRun) -> anyhow::R
         to: Some(version.revision),
         revision: Some(present),
     };
+    let note = version
+        .enabled
+        .then(|| harm::of_rules(ctl, &version.items))
+        .flatten();
     ctl.send(routes::roll_back_rules(&rollback))?;
+    harm::print(note);
     eprintln!("the rules of revision {} are in force again", version.revision);
     ctl.done()
 }
@@ -201,7 +209,8 @@ fn add(ctl: &Ctl<'_>, new: &[String], before: Option<usize>, dry_run: DryRun) ->
             .filter(|rule| before.is_some() || !rules.items.contains(rule))
             .collect();
         rules.items.splice(line - 1..line - 1, added);
-        store(ctl, &rules, dry_run).inspect(|_| warn_of_shadowed(&rules.items, new))
+        let may_deny = before.is_some() || !rules.enabled || rules.file.is_some();
+        store(ctl, &rules, may_deny, dry_run).inspect(|_| warn_of_shadowed(&rules.items, new))
     };
 
     for _ in 1..ATTEMPTS_MAX {
@@ -246,5 +255,5 @@ fn remove(ctl: &Ctl<'_>, rule: &str, dry_run: DryRun) -> anyhow::Result<ExitCode
     };
     ensure!(others.len() < rules.items.len(), missing);
     rules.items = others;
-    store(ctl, &rules, dry_run)
+    store(ctl, &rules, true, dry_run)
 }

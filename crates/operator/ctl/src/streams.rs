@@ -15,7 +15,7 @@ use time::format_description::well_known::Rfc3339;
 use super::arguments::Noun;
 use super::columns::{Column, table_of};
 use super::search::{self, SearchFlags};
-use super::{Ctl, typed};
+use super::{Ctl, harm, typed};
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct StreamFlags {
@@ -154,12 +154,15 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, StreamsCommand>) -> an
 }
 
 pub(super) fn declare(ctl: &Ctl<'_>, declaration: &StreamDeclaration) -> anyhow::Result<ExitCode> {
-    ctl.change(routes::declare_stream(declaration))
+    let limit = declaration.bytes_max.filter(|bytes| *bytes > 0);
+    let note = limit.and_then(|bytes| harm::of_stream(ctl, &declaration.name, bytes));
+    harm::change(ctl, note, routes::declare_stream(declaration))
 }
 
 pub(super) fn delete(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
+    let note = harm::of_stream(ctl, name, 0);
     let name = name.to_owned();
-    ctl.change(routes::delete_stream(&OneStream { name }))
+    harm::change(ctl, note, routes::delete_stream(&OneStream { name }))
 }
 
 pub(super) fn list<const COLUMNS: usize>(

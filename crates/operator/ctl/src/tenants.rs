@@ -64,7 +64,12 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> an
         Some(TenantsCommand::Suspend { name, reason }) => {
             warn_if_unknown(ctl, name);
             let reason = reason.clone().unwrap_or_default();
-            ctl.change(routes::suspend_tenant(name, &Suspend { reason }))
+            let tenant = ctl
+                .ask(routes::tenant(name))
+                .ok()
+                .filter(|one| one.connections > 0);
+            let note = tenant.map(|one| format!("connected clients that this affects: {}", one.connections));
+            super::harm::change(ctl, note, routes::suspend_tenant(name, &Suspend { reason }))
         }
         Some(TenantsCommand::Resume { name }) => ctl.change(routes::resume_tenant(name)),
         Some(TenantsCommand::Delete { name, yes }) => delete(ctl, name, *yes),
@@ -85,6 +90,7 @@ fn list(ctl: &Ctl<'_>, flags: &TenantFlags) -> anyhow::Result<ExitCode> {
     let columns: [Column<TenantView>; _] = [
         ("TENANT", |one| cell(&one.name)),
         ("STATE", |one| match one.suspension {
+            Some(_) if one.is_deleted => "deleted".to_owned(),
             Some(_) => "suspended".to_owned(),
             None => "active".to_owned(),
         }),

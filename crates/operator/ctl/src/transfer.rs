@@ -20,7 +20,7 @@ use super::backup_output::BackupOutput;
 use super::login_time;
 use super::progress::Progress;
 use super::rules::{preview, print_warnings};
-use super::{Ctl, success};
+use super::{Ctl, harm, success};
 use access_lists::export::Export;
 use access_lists::{bans, rule_warnings, rules, users};
 
@@ -204,7 +204,9 @@ pub(super) fn import_rules(ctl: &Ctl<'_>, flags: &ImportFlags) -> anyhow::Result
     } else {
         Some(ctl.ask(routes::rules())?)
     };
+    let note = before.as_ref().and_then(|_| harm::of_rules(ctl, &lines));
     let code = send(ctl, List::Rules, flags, lines.len(), [Ok(rows)])?.print(ctl)?;
+    harm::print(note);
     if let Some(before) = &before {
         warn_of_first_rules(before);
     }

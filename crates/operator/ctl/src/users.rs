@@ -7,11 +7,11 @@ use anyhow::Context;
 use api::{GroupView, List, ListQuery, RemovalQuery, UserRequest, UserView, routes};
 use clap::{Args, Subcommand};
 
-use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::columns::Column;
 use super::list::fetch_all;
 use super::transfer::{self, ExportFlags, UserImportFlags};
+use super::{Ctl, harm};
 use access_lists::users;
 use terminal::read_password;
 use terminal::{EXIT_NOT_FOUND, cell, facts, plain};
@@ -135,7 +135,8 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
         }
         Some(UsersCommand::Passwd { name, scram }) => {
             let change = ask_for_password(ctl, ctl.ask(routes::user(name))?.scram || *scram)?;
-            ctl.change(routes::change_user(name, &change))
+            let note = harm::connected(ctl, Some(name.as_str()), None);
+            harm::change(ctl, note, routes::change_user(name, &change))
         }
         Some(UsersCommand::Remove {
             name,
@@ -147,7 +148,9 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
                 cancel_timers: *cancel_timers,
             };
             for name in name {
+                let note = harm::connected(ctl, Some(name.as_str()), None);
                 ctl.send(routes::remove_user(name, &query))?;
+                harm::print(note);
             }
             ctl.done()
         }

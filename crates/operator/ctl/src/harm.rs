@@ -1,0 +1,73 @@
+//! Says how many clients a change locks out, and how many messages it deletes.
+//!
+//! Each function counts before the change, and returns a note for [`change`]. A count that fails
+//! gives no note, and does not hold the change up.
+
+use std::process::ExitCode;
+
+use api::{Call, ClientQuery, LIMIT_MAX, ProposedRules, StreamsQuery, routes};
+
+use super::Ctl;
+
+/// Sends a change, and prints the note if it has succeeded.
+pub(super) fn change(ctl: &Ctl<'_>, note: Option<String>, call: Call) -> anyhow::Result<ExitCode> {
+    ctl.change(call).inspect(|_| print(note))
+}
+
+pub(super) fn print(note: Option<String>) {
+    if let Some(note) = note {
+        eprintln!("{note}");
+    }
+}
+
+/// Counts the connected clients of a user or an address. With neither, it counts all.
+pub(super) fn connected(ctl: &Ctl<'_>, user: Option<&str>, address: Option<&str>) -> Option<String> {
+    let query = ClientQuery {
+        user: user.map(str::to_owned),
+        address: address.map(str::to_owned),
+        connected: Some(true),
+        limit: Some(LIMIT_MAX),
+        ..ClientQuery::default()
+    };
+    let page = ctl.ask(routes::clients(&query)).ok()?;
+    let (count, more) = (page.items.len(), page.next.map_or("", |_| " or more"));
+    (count > 0).then(|| format!("connected clients that this affects: {count}{more}"))
+}
+
+/// Counts the sessions that lose rights under these rules.
+pub(super) fn of_rules(ctl: &Ctl<'_>, lines: &[String]) -> Option<String> {
+    let items = Some(lines.to_vec());
+    let preview = ctl.ask(routes::preview_rules(&ProposedRules { items })).ok()?;
+    let (losing, checked, forbidden) = (
+        preview.sessions.losing,
+        preview.sessions.checked,
+        preview.subscriptions,
+    );
+    (losing > 0).then(|| {
+        format!("sessions that lose rights: {losing} of {checked}, forbidden subscriptions: {forbidden}")
+    })
+}
+
+/// Estimates the messages of a stream or group that exceed this size. 0 stands for its deletion.
+pub(super) fn of_stream(ctl: &Ctl<'_>, name: &str, bytes_max: u64) -> Option<String> {
+    let query = StreamsQuery {
+        name: Some(name.to_owned()),
+        ..StreamsQuery::default()
+    };
+    let stream = ctl.ask(routes::streams(&query)).ok()?.streams.pop()?;
+    let stored = stream.messages + stream.dead_letters;
+    let share = stream.bytes.saturating_sub(bytes_max) as f64 / stream.bytes.max(1) as f64;
+    let deleted = (stored as f64 * share).ceil() as u64;
+    // Unfinished messages go last.
+    let unfinished = (deleted + stream.backlog).saturating_sub(stored);
+    let about = if bytes_max > 0 { "about " } else { "" };
+    (deleted > 0).then(|| {
+        format!("messages that this deletes: {about}{deleted} of {stored}, unfinished: {unfinished}")
+    })
+}
+
+/// Counts the queued messages of a session.
+pub(super) fn of_session(ctl: &Ctl<'_>, client: &str) -> Option<String> {
+    let queued = ctl.ask(routes::client(client)).ok()?.session.queued_messages;
+    (queued > 0).then(|| format!("queued messages that this deletes: {queued}"))
+}
