@@ -3,6 +3,7 @@
 
 mod access;
 mod balancer;
+mod conflicts;
 mod https;
 mod integrations;
 #[cfg(feature = "kafka")]

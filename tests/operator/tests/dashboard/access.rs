@@ -122,6 +122,8 @@ async fn users_are_imported_paged_searched_and_exported() -> Result<()> {
         .good()?;
     page.fill("groups", "spares").await?;
     page.tick("consent").await?;
+    page.click("Save").await?;
+    page.expect("+ Group north").await?;
     page.submit("Save").await?;
     // The second page is still shown, and the concurrent change is kept.
     page.expect("spares").await?;
@@ -386,8 +388,8 @@ async fn deleting_a_user_of_the_password_file_and_shortening_a_ban_are_never_sil
     page.click("Add ban").await?;
     page.fill("value", "phone").await?;
     page.click("Ban").await?;
-    page.expect("stays in force").await?;
-    page.submit("Understood").await?;
+    page.expect("+ Ends: never").await?;
+    page.submit("Cancel").await?;
     assert_eq!(api.get("/api/v1/bans")?["items"][0]["until_ms"], Value::Null);
     page.click("Edit the ban of phone").await?;
     page.fill("unit", "60").await?;

@@ -37,7 +37,7 @@ async fn a_tenant_is_shown_suspended_resumed_and_deleted() -> Result<()> {
     page.screenshot("tenant-deletion").await?;
     page.submit("Delete the tenant").await?;
     page.expect("0 of 50").await?;
-    page.expect("suspended").await?;
+    page.expect("Reuse the name").await?;
     assert!(page.complaints.is_empty(), "{:?}", page.complaints);
     Ok(())
 }

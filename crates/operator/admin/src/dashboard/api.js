@@ -83,9 +83,10 @@ async function errorText(response) {
 }
 
 /// Sends a request with an optional JSON body. Resolves to the JSON of the response, or null.
-/** @type {(path: string, options?: {method?: 'GET' | 'POST' | 'PUT' | 'DELETE', query?, body?}) => Promise<any>} */
-export async function ask(path, { method = 'GET', query, body } = {}) {
-  const headers = body === undefined ? {} : { 'Content-Type': 'application/json' };
+/** @type {(path: string, options?: {method?: 'GET' | 'POST' | 'PUT' | 'DELETE', query?, body?, condition?}) =>
+  Promise<any>} */
+export async function ask(path, { method = 'GET', query, body, condition } = {}) {
+  const headers = { ...condition, ...(body !== undefined && { 'Content-Type': 'application/json' }) };
   const signal = AbortSignal.timeout(TIMEOUT_MS);
   const response = await request(path, { method, query, headers, signal, body: JSON.stringify(body) });
   return response.headers.get('content-type')?.includes('json') ? response.json() : null;
@@ -123,9 +124,10 @@ export async function follow(path, { query, signal }, tell) {
 }
 
 /// Sends the bytes of a file unchanged: the node detects their encoding.
-export async function upload(path, file) {
+export async function upload(path, file, condition = {}) {
   const signal = AbortSignal.timeout(TRANSFER_TIMEOUT_MS);
-  return (await request(path, { method: 'POST', body: await file.arrayBuffer(), signal })).json();
+  const body = await file.arrayBuffer();
+  return (await request(path, { method: 'POST', body, headers: { ...condition }, signal })).json();
 }
 
 export async function download(path, query) {

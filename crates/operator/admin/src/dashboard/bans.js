@@ -1,10 +1,13 @@
 // Page of bans: client ids, users and addresses that no node accepts.
 
-import { ask, upload } from './api.js';
+import { ask, newestOnly, upload } from './api.js';
 import { dialog } from './dialog.js';
+import { h, show } from './dom.js';
 import { dateAndTime, expiry } from './format.js';
+import { connectedNow } from './harm.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
+import { Seen } from './seen.js';
 import { exportFile, importFile } from './transfer.js';
 import {
   button,
@@ -28,6 +31,8 @@ const UNITS = [
   [0, 'permanent'],
 ];
 
+const TYPING_PAUSE_MS = 250;
+
 export function bans(page, query) {
   const change = (action, ban) => () => action(ban).then((done) => done && list.reload());
   const list = new List({
@@ -42,7 +47,7 @@ export function bans(page, query) {
       mayWrite() && [
         '',
         (ban) => [
-          iconButton('edit', `Edit the ban of ${ban.value}`, change(editBan, ban)),
+          ban.kind !== 'token' && iconButton('edit', `Edit the ban of ${ban.value}`, change(editBan, ban)),
           iconButton('remove', `Lift the ban of ${ban.value}`, change(liftBan, ban)),
         ],
         'side-cell actions',
@@ -65,6 +70,43 @@ export function bans(page, query) {
   );
 }
 
+/// The ban of a target. `ban` is null for a new one.
+export function seenBan({ kind, value }, ban, advice) {
+  const lines = ({ reason, until_ms }) => [
+    `Reason: ${reason}`,
+    `Ends: ${until_ms ? dateAndTime(until_ms) : 'never'}`,
+  ];
+  async function read() {
+    let after = '';
+    do {
+      const { items, next } = await ask('bans', { query: { filter: value, after } });
+      const found = items.find((one) => one.kind === kind && one.value === value);
+      if (found) return found;
+      after = next;
+    } while (after);
+    return null;
+  }
+  return new Seen(ban, { read, lines, advice });
+}
+
+/// Shows how many connected clients the user or address in a form has, while it is typed.
+function matchCount(kind, value) {
+  const [element, newest] = [h('p', { class: 'soft w6 optional' }), newestOnly()];
+  let timer;
+  const count = async () => {
+    const text = value.value.trim();
+    const isCounted = text && ['user', 'address'].includes(kind.value);
+    const sentence = await newest(isCounted ? connectedNow({ [kind.value]: text }) : '');
+    if (sentence !== null) show(element, sentence);
+  };
+  kind.addEventListener('change', count);
+  value.addEventListener('input', () => {
+    clearTimeout(timer);
+    timer = setTimeout(count, TYPING_PAUSE_MS);
+  });
+  return element;
+}
+
 /// Asks for a new ban. `identity` has the values to suggest, by kind.
 export function addBan(identity) {
   const kind = select('kind', Object.entries(KINDS));
@@ -73,27 +115,38 @@ export function addBan(identity) {
     if (identity) value.value = identity[kind.value] ?? '';
     value.placeholder = kind.value === 'address' ? '192.0.2.7 or 192.0.2.0/24' : '';
   });
+  let seen;
   return dialog({
     title: 'Add a ban',
     text: 'All matching clients are disconnected and refused. Several clients may share a user or an address.',
-    content: [field('Kind', 'w6', kind), field('Value', 'w6', value), termFields(UNITS, 3600)],
+    content: [field('Kind', 'w6', kind), field('Value', 'w6', value), matchCount(kind, value), termFields(UNITS, 3600)],
     verb: 'Ban',
     danger: true,
     submit(values) {
       // Blanks around a pasted value are a mistake, but those of a suggested one are part of it.
       const isSuggested = values.value === identity?.[values.kind];
-      return saveBan({ ...values, value: isSuggested ? values.value : values.value.trim() });
+      const ban = { ...values, value: isSuggested ? values.value : values.value.trim() };
+      if (seen?.value?.kind !== ban.kind || seen.value.value !== ban.value)
+        seen = seenBan(ban, null, 'Confirm again to replace that ban.');
+      return seen.change((condition) => saveBan({ ...ban, replace: Boolean(seen.value) }, condition));
     },
   });
 }
 
 function editBan(ban) {
+  const seen = seenBan(ban, ban);
   return dialog({
     title: `Edit the ban of ${ban.value}`,
     text: `Expires: ${expiry(ban.expires_in_s)}. A new duration counts from now.`,
     content: termFields([['keep', 'unchanged'], ...UNITS], 'keep', ban.reason),
     verb: 'Save',
-    submit: (values) => (values.unit === 'keep' ? saveReason : saveBan)({ ...ban, ...values, replace: true }),
+    submit: (values) =>
+      seen.change((condition) => {
+        if (!seen.value) throw new Error('The ban is no longer in force. To renew it, add a new one.');
+        const reason = values.reason === ban.reason ? seen.value.reason : values.reason;
+        const save = values.unit === 'keep' ? saveReason : saveBan;
+        return save({ ...seen.value, ...values, reason, replace: true }, condition);
+      }),
   });
 }
 
@@ -114,29 +167,39 @@ function termFields(units, chosen, reason) {
 }
 
 /// Saves a ban as an import, since only that keeps its start and end.
-async function saveReason({ kind, value, reason, since_ms, until_ms }) {
+async function saveReason({ kind, value, reason, since_ms, until_ms }, condition) {
   const [since, until] = [since_ms, until_ms].map((time) => time && Math.floor(time / 1000));
   const file = new Blob([JSON.stringify([{ kind, value, reason, since, until }])]);
-  const { imported } = await upload('import/bans?replace=true', file);
+  const { imported } = await upload('import/bans?replace=true', file, condition);
   if (!imported) throw new Error('The ban has expired. Choose a duration to renew it.');
   return 'Reason saved';
 }
 
-async function saveBan({ kind, value, reason, duration, unit, replace }) {
+async function saveBan({ kind, value, reason, duration, unit, replace }, condition) {
   await ask('bans', {
     method: 'POST',
     query: { replace },
+    condition,
     body: { kind, value, reason, duration_s: duration && duration * unit },
   });
   return `Banned ${value}`;
 }
 
-export function liftBan({ kind, value }) {
+export function liftBan(ban) {
+  const { kind, value } = ban;
+  const seen = seenBan(ban, ban);
   return dialog({
     title: `Lift the ban of ${value}?`,
-    text: 'Matching clients can connect again at once.',
+    text:
+      kind === 'token'
+        ? "The deleted tenant's old token then works again, also for a new tenant of that name."
+        : 'Matching clients can connect again at once.',
+    danger: kind === 'token',
     verb: 'Lift ban',
-    submit: () => ask('bans', { method: 'DELETE', query: { kind, value } }).then(() => 'Ban lifted'),
+    async submit() {
+      await seen.change((condition) => ask('bans', { method: 'DELETE', query: { kind, value }, condition }));
+      return 'Ban lifted';
+    },
   });
 }
 

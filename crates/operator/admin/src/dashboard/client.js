@@ -75,7 +75,7 @@ export function clientPage(page, id) {
       actions,
       mayWrite() && [
         session?.connected && button('Disconnect', () => disconnect(path)),
-        session && button('Delete session', () => deleteSession(path), 'danger'),
+        session && button('Delete session', () => deleteSession(path, session), 'danger'),
         session && button('Retire', () => retire(path, session), 'danger'),
         ban && button('Lift ban', () => liftBan(ban).then(refresh)),
         !ban && isOperator() && button('Ban', () => addBan(identity).then(refresh), 'danger'),
@@ -124,10 +124,12 @@ function disconnect(path) {
   }).then(refresh);
 }
 
-function deleteSession(path) {
+function deleteSession(path, { queued_messages }) {
   return dialog({
     title: 'Delete this session?',
-    text: 'This deletes its subscriptions and queued messages, and disconnects the client. It cannot be undone.',
+    text:
+      `This deletes its subscriptions and ${counted(queued_messages, 'queued message')}, and disconnects the ` +
+      'client. It cannot be undone.',
     verb: 'Delete session',
     danger: true,
     submit: () =>
@@ -135,11 +137,13 @@ function deleteSession(path) {
   }).then(refresh);
 }
 
-function retire(path, { user }) {
+function retire(path, { user, queued_messages }) {
   const removal = h('input', { type: 'checkbox', name: 'remove', checked: true });
   return dialog({
     title: 'Retire this device?',
-    text: 'This cancels its timers, and deletes its session without publishing its will. It cannot be undone.',
+    text:
+      `This cancels its timers, and deletes its session with ${counted(queued_messages, 'queued message')}. ` +
+      'Its will is not published. It cannot be undone.',
     content: [
       user && h('label', { class: 'check w6' }, removal, `Remove the user ${user}`),
       field('Delete retained messages', 'w6', input('retained'), 'A topic filter. Empty: none.'),

@@ -1,9 +1,11 @@
 // Dialogs that declare a stream or a worker group, and rewind a group or an integration.
 
 import { ask } from './api.js';
-import { dialog } from './dialog.js';
-import { h } from './dom.js';
-import { dateAndTime } from './format.js';
+import { dialog, lockoutWarning } from './dialog.js';
+import { h, show } from './dom.js';
+import { bytes, dateAndTime, span } from './format.js';
+import { lossByLimits } from './harm.js';
+import { orMissing, Seen } from './seen.js';
 import { field, input, prose } from './widgets.js';
 
 /// The limits of a declaration: key, label, size of the label's unit, and help.
@@ -19,20 +21,47 @@ export function declare(kind, present) {
   const limits = LIMITS.map(([key, label, unit, help]) =>
     field(label, 'w3', input(key, { type: 'number', min: 0, step: 'any', value: shown(key, unit) }), help),
   );
+  const warning = h('div', { class: 'w6 optional' });
+  let [seen, warnedOf] = [present && seenStream(present.name, present), ''];
   return dialog({
     title: present ? `Declare ${present.name}` : `Declare a ${kind}`,
     text: 'It collects messages without any client, until it is deleted. Lower limits delete messages.',
-    content: [!present && identityFields(kind), limits],
+    content: [!present && identityFields(kind), limits, warning],
     verb: 'Declare',
     async submit(values) {
       const body = present ? { name: present.name } : identityOf(kind, values);
       // An omitted limit keeps its value.
       for (const [key, , unit] of LIMITS)
         if (values[key] !== shown(key, unit)) body[key] = Math.ceil(values[key] * unit);
-      await ask('streams', { method: 'POST', body });
+      if (!present && seen?.value?.name !== body.name) seen = seenStream(body.name, null);
+      if (present && !seen.value) throw new Error('It no longer exists. To start it anew, declare it in the list.');
+      const loss = seen.value && lossByLimits((await readStream(body.name)) ?? seen.value, body);
+      if (loss && warnedOf !== JSON.stringify(body)) {
+        warnedOf = JSON.stringify(body);
+        show(warning, lockoutWarning('These limits delete messages', loss));
+        throw new Error('Nothing was saved yet. Confirm the warning to go on.');
+      }
+      await seen.change((condition) => ask('streams', { method: 'POST', body, condition }));
       return `Declared ${body.name}`;
     },
   });
+}
+
+async function readStream(name) {
+  return (await orMissing(ask('streams', { query: { name } })))?.streams[0] ?? null;
+}
+
+/// The stream or group of this name. `stream` is null for a new one.
+export function seenStream(name, stream, advice = 'Confirm again to replace its settings by yours.') {
+  const lines = (one) => [
+    ...one.filters.map((filter) => `Filter: ${filter}`),
+    `Keep for: ${one.keep_for_seconds ? span(one.keep_for_seconds) : 'not set'}`,
+    `Size limit: ${one.bytes_max ? bytes(one.bytes_max) : 'not set'}`,
+    `Partitions: ${one.partitions}`,
+    ...(one.kind === 'group' ? [`Deliveries: ${one.deliveries_max}`, `In flight: ${one.in_flight_max}`] : []),
+  ];
+  const hidden = 'It was declared anew, or a setting has changed that this page does not show.';
+  return new Seen(stream, { read: () => readStream(name), lines, advice, hidden });
 }
 
 function identityFields(kind) {

@@ -6,7 +6,7 @@ import { h } from './dom.js';
 import { counted } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
-import { userPath } from './users.js';
+import { saveUser, seenUser, userPath } from './users.js';
 import {
   button,
   empty,
@@ -93,9 +93,10 @@ function changeMembers(name) {
           .filter(Boolean),
       );
       // All users are read first, so that a mistyped name changes nothing.
-      for (const member of names) await readUser(member);
+      const members = [];
+      for (const member of names) members.push(await readUser(member));
       const body = values.change === 'remove' ? { remove_groups: [group] } : { add_groups: [group] };
-      for (const member of names) await ask(userPath(member), { method: 'PUT', body });
+      for (const user of members) await saveUser(user.name, seenUser(user.name, user), body);
       return `Changed ${counted(names.size, 'user')}`;
     },
   });

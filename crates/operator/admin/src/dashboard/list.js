@@ -89,8 +89,7 @@ export class List {
       this.#options.loaded?.(page, query);
     }
     // Slow searches are repeated less often, so that an open page does not load the cluster.
-    if (this.#pages === 1 || page.error)
-      this.#reloadAfter(REFRESH_MS + Math.min(10 * (performance.now() - began), 60_000));
+    this.#reloadAfter(REFRESH_MS + Math.min(10 * (performance.now() - began), 60_000));
   }
 
   /// Fetches the page behind the cursor `after`, or without a cursor all shown pages.

@@ -7,6 +7,7 @@ import { counted, expiry, span, whole } from './format.js';
 import { mayWrite, nodeLink, numbersOf, onLive, roleOf } from './live.js';
 import { resourcesOf } from './resources.js';
 import {
+  asOfNow,
   banner,
   body,
   card,
@@ -85,7 +86,7 @@ export function node(page, query) {
 function loaded(path, render) {
   const element = h('div');
   ask(path).then(
-    (response) => show(element, render(response)),
+    (response) => show(element, render(response), h('div', { class: 'foot-note' }, asOfNow())),
     (error) => show(element, body(error.message)),
   );
   return element;

@@ -16,19 +16,36 @@ const EFFECTS = [
 
 /// The part of a dialog that previews a change on request. `preview` gets the values of the form,
 /// and returns the node's answer. Further input removes the result, which it outdates.
+/// `check` fails once if anybody would lose rights, unless the operator has seen that.
 export function previewPanel(preview) {
   const result = h('div', { class: 'form w6 optional', role: 'status' });
   const newest = newestOnly();
-  const clear = () => newest(null).then(() => show(result));
+  let isShown = false;
+  const clear = () => {
+    isShown = false;
+    return newest(null).then(() => show(result));
+  };
   const run = async () => {
     const form = result.closest('form');
     form.oninput = (/** @type {{target: any}} */ { target }) => target.name !== 'consent' && clear();
     show(result, h('p', { class: 'soft w6' }, 'Checking sessions and users…'));
     const values = Object.fromEntries(new FormData(form));
-    const content = await newest(preview(values).then(report, failure));
-    if (content) show(result, content);
+    const answer = await newest(preview(values).catch((error) => ({ error })));
+    if (!answer) return null;
+    isShown = true;
+    show(result, answer.error ? failure(answer.error) : report(answer));
+    return answer;
   };
-  return [h('div', { class: 'row w6' }, button('Show who is affected', run)), result];
+  const check = async () => {
+    if (isShown) return;
+    const answer = await run();
+    if (!answer) throw new Error('Nothing was saved, because the input has changed. Confirm again.');
+    // The change itself reports a mistake in the rules.
+    if (answer.error) await clear();
+    else if (answer.sessions.losing + answer.users.losing > 0)
+      throw new Error('Nothing was saved yet: clients would lose rights, as shown above. Confirm again to go on.');
+  };
+  return { content: [h('div', { class: 'row w6' }, button('Show who is affected', run)), result], check, clear };
 }
 
 /// Asks for the effect of these lines. Null stands for rules that are switched off.

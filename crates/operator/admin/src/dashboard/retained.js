@@ -6,8 +6,10 @@ import { h, show, update } from './dom.js';
 import { bytes, counted, exactTime, expiry, whole } from './format.js';
 import { List, trimmed } from './list.js';
 import { mayWrite } from './live.js';
+import { orMissing, Seen } from './seen.js';
 import { preview, watchCard } from './watch.js';
 import {
+  asOfNow,
   button,
   card,
   empty,
@@ -54,7 +56,7 @@ export function retained(page, query) {
     show(
       chosen,
       messageCard(message, async () => {
-        if (!(await deleteMessage(topic))) return;
+        if (!(await deleteMessage(message))) return;
         show(chosen);
         list.reload();
       }),
@@ -149,6 +151,7 @@ function messageCard(message, remove) {
       'div',
       { class: 'body stack' },
       payloadView(message),
+      asOfNow(),
       facts({
         Size: bytes(message.bytes),
         Publisher: publisherLink(message.publisher),
@@ -166,13 +169,23 @@ export function payloadView({ payload, encoding }) {
   return [hint('Binary payload, shown as base64'), h('pre', {}, payload)];
 }
 
-function deleteMessage(topic) {
+function deleteMessage(message) {
+  const { topic } = message;
+  const seen = new Seen(message, {
+    read: () => orMissing(ask('retained/message', { query: { topic } })),
+    lines: ({ payload, publisher }) => [`Payload: ${payload}`, `Publisher: ${publisher || 'HTTP API'}`],
+    advice: 'Confirm again to delete the new value.',
+    hidden: 'Its QoS or its properties have changed.',
+  });
   return dialog({
     title: 'Delete this retained message?',
     text: `This deletes the retained message of ${topic} on all nodes. Subscribers are not notified.`,
     verb: 'Delete',
     danger: true,
-    submit: () => ask('retained/message', { method: 'DELETE', query: { topic } }).then(() => 'Deleted'),
+    async submit() {
+      await seen.change((condition) => ask('retained/message', { method: 'DELETE', query: { topic }, condition }));
+      return 'Deleted';
+    },
   });
 }
 

@@ -5,8 +5,9 @@ import { ask, newestOnly } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
 import { h, show, update } from './dom.js';
 import { counted, span, whole } from './format.js';
-import { live, mayWrite } from './live.js';
+import { live, mayWrite, onLive } from './live.js';
 import { previewOf, previewPanel } from './preview.js';
+import { changedLines, Seen } from './seen.js';
 import { exportFile, importFile } from './transfer.js';
 import { warningBanners } from './warnings.js';
 import {
@@ -45,7 +46,9 @@ export function rules(page, query) {
   let current = null;
   const newest = newestOnly();
   const load = async () => {
-    current = (await newest(ask('rules'))) ?? current;
+    const present = await newest(ask('rules'));
+    if (!present || JSON.stringify(present) === JSON.stringify(current)) return;
+    current = present;
     draw();
   };
   const change =
@@ -110,7 +113,13 @@ export function rules(page, query) {
     h('section', { class: 'card' }, toolbar, rows, footer),
     testCard(),
   );
-  load().catch((error) => show(rows, empty('Cannot load the rules', error.message, 'warn')));
+  return onLive(() =>
+    load().catch((error) => {
+      current = null;
+      for (const part of [state, actions, footer]) show(part);
+      show(rows, empty('Cannot load the rules', error.message, 'warn'));
+    }),
+  );
 }
 
 function statePill(enabled, file) {
@@ -159,25 +168,50 @@ function highlighted(text) {
   );
 }
 
-async function save({ revision }, items) {
-  await ask('rules', { method: 'PUT', body: { items, revision } }).catch((error) => {
-    if (error.status !== 409) throw error;
-    throw new Error(
-      `Nothing was saved: ${error.message}\nCopy your change, and repeat it on the current rules.`,
-    );
-  });
-  return 'Rules saved';
+/// The parts that all changes of the rules share: a preview that comes before any loss of rights,
+/// and the condition. `preview` gets the values of the form, and the lines that were seen last.
+function guard(current, preview, advice = 'Confirm again to replace these changes, too.') {
+  const lines = ({ enabled, items }) => (enabled ? items : ['(switched off)']);
+  const seen = new Seen(current, { read: () => ask('rules'), lines, advice, hidden: 'The order has changed.' });
+  const panel = previewPanel(async (values) => preview(values, seen.value.items));
+  async function change(send) {
+    await panel.check();
+    const before = seen.value;
+    try {
+      return await seen.change((condition) => send(condition, seen.value.items));
+    } finally {
+      if (seen.value !== before) await panel.clear();
+    }
+  }
+  return { content: panel.content, change };
 }
 
-/// A dialog that replaces the rules by the lines that `itemsOf` makes of its values.
-/** @type {(current, itemsOf: (values) => string[], options: Parameters<typeof dialog>[0]) => Promise<boolean>} */
-function rulesDialog(current, itemsOf, { content, ...options }) {
+/// A dialog that replaces the rules by the lines that `itemsOf` makes of its values and the present
+/// lines. So another attempt after a conflict keeps the changes of others, unless it `replacesAll`.
+/** @type {(current, itemsOf: (values, items: string[]) => string[],
+  options: Parameters<typeof dialog>[0] & {replacesAll?: boolean}) => Promise<boolean>} */
+function rulesDialog(current, itemsOf, { content, replacesAll, ...options }) {
+  const advice = replacesAll ? undefined : 'Confirm again to make your change in these rules.';
+  const guarded = guard(current, (values, items) => previewOf(itemsOf(values, items)), advice);
   return dialog({
     ...options,
     wide: true,
-    content: [content, previewPanel((values) => previewOf(itemsOf(values)))],
-    submit: (values) => save(current, itemsOf(values)),
+    content: [content, guarded.content],
+    async submit(values) {
+      await guarded.change((condition, items) =>
+        ask('rules', { method: 'PUT', body: { items: itemsOf(values, items) }, condition }),
+      );
+      return 'Rules saved';
+    },
   });
+}
+
+/// The place among `items` of the line that the page has shown at `index`.
+function placeIn(items, current, index) {
+  const line = current.items[index];
+  const place = items[index] === line ? index : items.indexOf(line);
+  if (place < 0) throw new Error(`Nothing was saved: the rules no longer have the line ${line}`);
+  return place;
 }
 
 function firstRuleWarning({ enabled, file }) {
@@ -199,10 +233,10 @@ function addRule(current) {
   effects.addEventListener('change', () => {
     positions.value = effects.value === 'deny' ? 'first' : 'last';
   });
-  const itemsOf = ({ effect, action, position, topic, conditions }) => {
+  const itemsOf = ({ effect, action, position, topic, conditions }, items) => {
     const filter = topic.trim().replace(/^[^"]*[\s,][^"]*$/, '"$&"');
     const line = `${effect} ${action} ${filter} ${conditions}`.trim();
-    return position === 'first' ? [line, ...current.items] : [...current.items, line];
+    return position === 'first' ? [line, ...items] : [...items, line];
   };
   return rulesDialog(current, itemsOf, {
     title: 'Add a rule',
@@ -233,7 +267,7 @@ function editRule(current, index) {
   const oninput = ({ target }) =>
     update(warning, lastRuleWarning(current, current.items.with(index, target.value)));
   const editor = input('line', { class: 'mono', required: true, value: current.items[index], oninput });
-  return rulesDialog(current, ({ line }) => current.items.with(index, line), {
+  return rulesDialog(current, ({ line }, items) => items.with(placeIn(items, current, index), line), {
     title: `Edit line ${index + 1}`,
     content: [field('Rule', 'w6', editor, syntaxLink()), warning],
     verb: 'Save',
@@ -242,9 +276,13 @@ function editRule(current, index) {
 
 /// Shows both lines before it swaps them, since the search may hide one.
 function swap(current, one, other) {
-  const items = current.items.with(one, current.items[other]).with(other, current.items[one]);
+  const swapped = (_, items) =>
+    items
+      .with(placeIn(items, current, one), current.items[other])
+      .with(placeIn(items, current, other), current.items[one]);
+  const items = swapped(null, current.items);
   const [upper, lower] = [Math.min(one, other), Math.max(one, other)];
-  return rulesDialog(current, () => items, {
+  return rulesDialog(current, swapped, {
     title: `Swap lines ${upper + 1} and ${lower + 1}?`,
     text: 'The first matching rule decides. This new order applies to all clients at once:',
     content: h('pre', { class: 'w6' }, `${upper + 1}  ${items[upper]}\n${lower + 1}  ${items[lower]}`),
@@ -262,14 +300,15 @@ function lastRuleWarning(current, items) {
     locksOut &&
     lockoutWarning(
       'No rule that allows anything is left',
-      'Clients can then neither publish nor subscribe. To allow everything, switch the rules off.',
+      'Clients can then neither publish nor subscribe. To allow everything, switch the rules off. ' +
+        `Connected now: ${counted(live.overview?.totals.connected ?? 0, 'client')}.`,
     )
   );
 }
 
 function deleteRule(current, index) {
   const items = current.items.toSpliced(index, 1);
-  return rulesDialog(current, () => items, {
+  return rulesDialog(current, (_, present) => present.toSpliced(placeIn(present, current, index), 1), {
     title: `Delete line ${index + 1}?`,
     content: [h('pre', { class: 'w6' }, current.items[index]), lastRuleWarning(current, items)],
     verb: 'Delete',
@@ -306,6 +345,7 @@ function editAll(current) {
   oninput();
   return rulesDialog(current, lines, {
     title: 'Edit the rules',
+    replacesAll: true,
     content: [
       field('One rule on each line', 'w6', h('div', { class: 'editor' }, numbers, editor), syntaxLink()),
       firstRuleWarning(current),
@@ -315,7 +355,9 @@ function editAll(current) {
   });
 }
 
-function switchOff({ file }) {
+function switchOff(current) {
+  const { file } = current;
+  const guarded = guard(current, () => previewOf(null));
   return dialog({
     title: 'Switch the rules off?',
     text: [
@@ -324,20 +366,19 @@ function switchOff({ file }) {
         ? `Only the rules in ${file} remain.`
         : 'Every client may then publish and subscribe to any topic.',
     ],
-    content: previewPanel(() => previewOf(null)),
+    content: guarded.content,
     verb: 'Delete all rules',
     wide: true,
     danger: true,
-    submit: () => ask('rules', { method: 'DELETE' }).then(() => 'Rules switched off'),
+    submit: () =>
+      guarded.change((condition) => ask('rules', { method: 'DELETE', condition })).then(() => 'Rules switched off'),
   });
 }
 
 /// The lines that a version adds and removes. A version with the same lines shows their order.
 function difference(current, version) {
   if (!version.enabled) return 'The rules were switched off.';
-  const only = (sign, lines, others) =>
-    [...new Set(lines).difference(new Set(others))].map((line) => `${sign} ${line}`);
-  const changed = [...only('−', current.items, version.items), ...only('+', version.items, current.items)];
+  const changed = changedLines(current.items, version.items);
   const lines = changed.length ? changed : version.items;
   const rest = lines.length > LINES_MAX ? [`and ${whole(lines.length - LINES_MAX)} more`] : [];
   return [...lines.slice(0, LINES_MAX), ...rest].join('\n') || 'The list was empty.';
@@ -354,32 +395,41 @@ async function goBack(current) {
     items.map((version, index) => [index, label(version)]),
   );
   const chosen = () => items[versions.value];
-  const changes = h('pre', { class: 'w6 affected' }, difference(current, chosen()));
-  versions.addEventListener('change', () => show(changes, difference(current, chosen())));
+  const [changes, warning] = [h('pre', { class: 'w6 affected' }), h('div', { class: 'w6 optional' })];
+  const describe = () => {
+    show(changes, difference(current, chosen()));
+    show(warning, chosen().enabled && (firstRuleWarning(current) || lastRuleWarning(current, chosen().items)));
+  };
+  versions.addEventListener('change', describe);
+  describe();
+  const guarded = guard(current, () => previewOf(chosen().enabled ? chosen().items : null));
   return dialog({
     title: 'Go back to earlier rules',
     text: 'The present rules are kept as an earlier version, too.',
-    content: [
-      field('Version', 'w6', versions),
-      changes,
-      previewPanel(() => previewOf(chosen().enabled ? chosen().items : null)),
-    ],
+    content: [field('Version', 'w6', versions), changes, warning, guarded.content],
     verb: 'Go back',
     wide: true,
     async submit() {
       const to = chosen().revision;
-      await ask('rules/rollback', { method: 'POST', body: { to, revision: current.revision } });
+      await guarded.change((condition) => ask('rules/rollback', { method: 'POST', body: { to }, condition }));
       return `Restored the rules of revision ${to}`;
     },
   });
 }
 
 function importRules(current) {
+  const warning = h('div', { class: 'w6 optional' });
+  // Only the node parses the file. Any word `allow` in it counts as a rule, also in UTF-16.
+  const onfile = async (file) => {
+    const words = (await file.text()).replaceAll('\0', '').match(/\ballow\s/gi) ?? [];
+    show(warning, lastRuleWarning(current, words));
+  };
   return importFile('rules', {
     text: 'Replaces all rules of the cluster by those of the file.',
     example: 'rule\nallow all devices/${user}/#',
-    warning: firstRuleWarning(current),
-    hasPreview: true,
+    warning: [firstRuleWarning(current), warning],
+    onfile,
+    guard: (send) => guard(current, (values) => send('import/rules/preview', values)),
   });
 }
 

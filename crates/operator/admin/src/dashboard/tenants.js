@@ -1,6 +1,7 @@
 // Page of tenants: their usage beside their quotas. Suspends, resumes and deletes them.
 
 import { ask, pathName } from './api.js';
+import { seenBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h } from './dom.js';
 import { bytes, counted, dateAndTime, whole } from './format.js';
@@ -14,7 +15,9 @@ export function tenants(page, query) {
     h(
       'span',
       { class: 'row end', style: { flexWrap: 'nowrap' } },
-      one.suspension ? button('Resume', change(resume, one)) : button('Suspend', change(suspend, one)),
+      one.suspension
+        ? button(one.is_deleted ? 'Reuse the name' : 'Resume', change(resume, one))
+        : button('Suspend', change(suspend, one)),
       button('Delete', change(remove, one), 'danger'),
     );
   const list = new List({
@@ -49,7 +52,7 @@ function used(amount, max, format) {
 
 function nameCell(tenant) {
   const name = h('button', { class: 'link mono', onclick: reporting(() => details(tenant)) }, tenant.name);
-  return [name, tenant.suspension && [' ', pill('warn', 'suspended')]];
+  return [name, tenant.suspension && [' ', pill('warn', tenant.is_deleted ? 'deleted' : 'suspended')]];
 }
 
 function details({ name, suspension, quotas, ...usage }) {
@@ -82,23 +85,35 @@ function pathOf(name, part) {
   return `tenants/${pathName(name)}/${part}`;
 }
 
-function suspend({ name }) {
+function suspend({ name, connections }) {
+  const seen = seenBan({ kind: 'tenant', value: name }, null);
   return dialog({
     title: `Suspend ${name}?`,
-    text: 'Its clients are disconnected and refused on all nodes. Its data stays.',
+    text:
+      'Its clients are disconnected and refused on all nodes. Its data stays. ' +
+      `Connected now: ${counted(connections, 'client')}.`,
     content: field('Reason', 'w6', input('reason')),
     verb: 'Suspend the tenant',
     danger: true,
-    submit: (body) => ask(pathOf(name, 'suspension'), { method: 'PUT', body }).then(() => `Suspended ${name}`),
+    async submit(body) {
+      await seen.change((condition) => ask(pathOf(name, 'suspension'), { method: 'PUT', body, condition }));
+      return `Suspended ${name}`;
+    },
   });
 }
 
-function resume({ name }) {
+function resume({ name, suspension, is_deleted }) {
+  const seen = seenBan(suspension, suspension);
   return dialog({
     title: `Resume ${name}?`,
-    text: 'Its clients can connect again at once.',
+    text: is_deleted
+      ? 'This tenant was deleted. Its name then admits clients again, as an empty tenant. Its old tokens stay revoked.'
+      : 'Its clients can connect again at once.',
     verb: 'Resume the tenant',
-    submit: () => ask(pathOf(name, 'suspension'), { method: 'DELETE' }).then(() => `Resumed ${name}`),
+    async submit() {
+      await seen.change((condition) => ask(pathOf(name, 'suspension'), { method: 'DELETE', condition }));
+      return `Resumed ${name}`;
+    },
   });
 }
 

@@ -4,8 +4,10 @@ import { ask, pathName, queryString } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
 import { h, show } from './dom.js';
 import { counted } from './format.js';
+import { connectedNow } from './harm.js';
 import { List } from './list.js';
 import { isOperator, live, mayWrite } from './live.js';
+import { orMissing, Seen } from './seen.js';
 import { exportFile, importFile } from './transfer.js';
 import {
   button,
@@ -89,6 +91,19 @@ export function userPath(name) {
   return `users/${pathName(name)}`;
 }
 
+/// The user of this name. `user` is null for a new one.
+export function seenUser(name, user, advice) {
+  const lines = ({ groups, claims }) => [
+    ...groups.map((group) => `Group ${group}`),
+    ...Object.entries(claims).flatMap(([claim, dates]) => [
+      `Claim ${claim}`,
+      ...Object.keys(dates).map((value) => `Claim ${claim}: ${value}`),
+    ]),
+  ];
+  const hidden = user ? 'It has a new password.' : undefined;
+  return new Seen(user, { read: () => orMissing(ask(userPath(name))), lines, advice, hidden });
+}
+
 function groupChip(group) {
   return h('a', { class: 'pill info', href: `#/users${queryString({ group })}` }, group);
 }
@@ -153,28 +168,35 @@ async function addUser() {
     verb: 'Add user',
     async submit(values) {
       const name = values.name.trim();
-      await ask('users', { method: 'POST', body: { name, ...changesOf(values, blank) } });
+      const body = { name, ...changesOf(values, blank) };
+      const seen = seenUser(name, null, 'Choose another name, or edit that user.');
+      await seen.change((condition) => ask('users', { method: 'POST', body, condition }));
       return `Added ${name}`;
     },
   });
 }
 
+export async function saveUser(name, seen, body) {
+  await seen.change((condition) => ask(userPath(name), { method: 'PUT', body, condition }));
+  return `Saved ${name}`;
+}
+
 async function editUser(user) {
+  const seen = seenUser(user.name, user);
+  const connected = await connectedNow({ user: user.name });
   return dialog({
     title: `Edit ${user.name}`,
     content: [
-      userFields(user, 'Leave it empty for no change. A new password disconnects clients with the old one.'),
+      userFields(user, `Leave it empty for no change. A new password disconnects clients with the old one. ${connected}`),
       await firstPasswordWarning(),
     ],
     verb: 'Save',
-    submit: (values) =>
-      ask(userPath(user.name), { method: 'PUT', body: changesOf(values, user) }).then(
-        () => `Saved ${user.name}`,
-      ),
+    submit: (values) => saveUser(user.name, seen, changesOf(values, user)),
   });
 }
 
 function editClaims(user) {
+  const seen = seenUser(user.name, user);
   const lines = (text) =>
     text
       .split('\n')
@@ -191,27 +213,29 @@ function editClaims(user) {
       field('Remove values', 'w6', h('textarea', { name: 'removed', spellcheck: 'false' }), 'One in each line.'),
     ],
     verb: 'Save',
-    async submit({ name, added, removed }) {
+    submit({ name, added, removed }) {
       const claim = name.trim();
       const body = { add_claims: { [claim]: lines(added) }, remove_claims: { [claim]: lines(removed) } };
-      await ask(userPath(user.name), { method: 'PUT', body });
-      return `Saved ${user.name}`;
+      return saveUser(user.name, seen, body);
     },
   });
 }
 
-function deleteUser({ name }) {
+async function deleteUser(user) {
+  const { name } = user;
+  const seen = seenUser(name, user);
   const objection = h('div', { class: 'w6 optional' });
   return dialog({
     title: `Delete ${name}?`,
     text:
       'Clients that logged in with its password are disconnected, and their sessions are kept. ' +
-      'To stop logins with a certificate or token too, ban the user.',
+      `To stop logins with a certificate or token too, ban the user. ${await connectedNow({ user: name })}`,
     content: objection,
     verb: 'Delete',
     danger: true,
     async submit({ consent }) {
-      await ask(userPath(name), { method: 'DELETE', query: { force: Boolean(consent) } }).catch((error) => {
+      const query = { force: Boolean(consent) };
+      await seen.change((condition) => ask(userPath(name), { method: 'DELETE', query, condition })).catch((error) => {
         if (error.status !== 409) throw error;
         const reason = error.message.replace(/^.*?: (.*) To remove it anyway.*$/s, '$1');
         show(objection, lockoutWarning('Deleting this user lets it do more', reason));

@@ -2,6 +2,7 @@
 
 import { queryString } from './api.js';
 import { h, icon } from './dom.js';
+import { clock } from './format.js';
 
 export function heading(title, subtitle, ...actions) {
   return h(
@@ -23,6 +24,11 @@ export function body(...content) {
 
 export function hint(...text) {
   return h('span', { class: 'small faint' }, text);
+}
+
+/// The note for content that does not refresh itself.
+export function asOfNow() {
+  return hint(`As of ${clock(Date.now())}. This does not refresh itself.`);
 }
 
 export function mono(text) {
