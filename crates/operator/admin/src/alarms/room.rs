@@ -145,7 +145,11 @@ fn room_left(view: &RoomView) -> String {
     let time = view.left_s.map_or(String::new(), |left_s| {
         format!(": about {} at the present rate", in_words(left_s))
     });
-    format!("{} MiB are left{until}{time}. ", view.left_bytes >> 20)
+    let left = match view.left_bytes >> 20 {
+        0 => format!("{} KiB", view.left_bytes >> 10),
+        mib => format!("{mib} MiB"),
+    };
+    format!("{left} are left{until}{time}. ")
 }
 
 fn in_words(seconds: u64) -> String {
@@ -184,6 +188,8 @@ mod tests {
             "900 MiB are left until queues.disk_bytes_max: about 3 hours at the present rate. \
              The largest uses: queues 700 MiB, log 64 MiB."
         );
+        view.left_bytes = 99 << 10;
+        assert!(room_left(&view).starts_with("99 KiB are left"));
         view.left_bytes = 0;
         let alarm = filling_alarm("n-1", "disk", &view).unwrap();
         assert_eq!(alarm.title, "n-1 has reached queues.disk_bytes_max");

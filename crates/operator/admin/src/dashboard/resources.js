@@ -10,9 +10,21 @@ const [WARN, BAD] = [0.75, 0.9];
 
 /// Smaller uses of a disk or memory are not listed.
 const USE_BYTES_MIN = 1024;
-/// The colour of each kind of stored data. All other kinds are grey.
-const KINDS = ['queues', 'streams', 'retained', 'sessions', 'timers', 'users'];
-const GREYS = { other_files: 'var(--line-strong)', overhead: 'var(--faint)' };
+/// The colour of each kind of data. A disk has no `connections` or `cache`, and memory no `log` or
+/// `other_files`.
+const COLOURS = {
+  queues: 'node-0',
+  streams: 'node-1',
+  retained: 'node-2',
+  sessions: 'node-3',
+  timers: 'node-4',
+  users: 'node-5',
+  connections: 'warn',
+  log: 'warn',
+  cache: 'node-6',
+  other_files: 'node-6',
+  overhead: 'ink',
+};
 
 const usage = (part, whole, text) => {
   const share = Math.min(part / whole, 1);
@@ -43,8 +55,7 @@ export function resourcesOf(nodeId) {
   };
 }
 
-const colourOf = (kind) =>
-  GREYS[kind] ?? `var(--node-${KINDS.includes(kind) ? KINDS.indexOf(kind) : KINDS.length})`;
+const colourOf = (kind) => `var(--${COLOURS[kind] ?? 'line-strong'})`;
 
 /// The room that is left until the first limit, and for how long.
 function outlook({ state, limit, receiver, left_bytes, left_s }) {
@@ -55,22 +66,23 @@ function outlook({ state, limit, receiver, left_bytes, left_s }) {
   return `${state === 'fine' ? '' : `${state}: `}${bytes(left_bytes)} left${until}${lasts}`;
 }
 
-/// A bar for a whole disk or memory, with a part for each kind of data, and a mark at the first limit.
+/// A bar of a disk or memory up to its first limit, with a part for each kind of data.
 function room(view, size, summary) {
   if (!view || !size) return summary;
   const uses = view.uses.filter((used) => used.bytes >= USE_BYTES_MIN);
-  const percent = (part) => `${Math.min((part / size) * 100, 100)}%`;
+  const limit = uses.reduce((sum, used) => sum + used.bytes, view.left_bytes);
+  const percent = (part) => `${(part / limit) * 100}%`;
   const label = (used) => `${used.kind.replace('_', ' ')} ${bytes(used.bytes)}`;
   const part = (used) =>
     h('i', { title: label(used), style: { width: percent(used.bytes), background: colourOf(used.kind) } });
   const key = (used) => h('span', {}, h('i', { style: { background: colourOf(used.kind) } }), label(used));
-  const limit = uses.reduce((sum, used) => sum + used.bytes, view.left_bytes);
+  const mark = h('span', {}, h('b'), 'first limit');
   return h(
     'div',
     { class: `room ${view.state}` },
-    h('div', { class: 'room-bar' }, uses.map(part), h('b', { title: view.limit, style: { left: percent(limit) } })),
+    h('div', { class: 'room-bar' }, uses.map(part), h('b', { title: view.limit, style: { left: '100%' } })),
     h('div', {}, outlook(view)),
-    h('div', { class: 'room-keys soft' }, h('span', {}, summary), uses.map(key)),
+    h('div', { class: 'room-keys soft' }, h('span', {}, summary), uses.map(key), mark),
   );
 }
 

@@ -89,9 +89,9 @@ export function rules(page, query) {
     show(
       state,
       statePill(enabled, file),
+      current.revision > 0 && button('History', change(goBack)),
       mayWrite() && [
         button('Edit as text', change(editAll)),
-        current.revision > 0 && button('History', change(goBack)),
         enabled && button('Switch off', change(switchOff), 'danger'),
       ],
     );
@@ -404,10 +404,10 @@ async function goBack(current) {
   describe();
   const guarded = guard(current, () => previewOf(chosen().enabled ? chosen().items : null));
   return dialog({
-    title: 'Go back to earlier rules',
-    text: 'The present rules are kept as an earlier version, too.',
-    content: [field('Version', 'w6', versions), changes, warning, guarded.content],
-    verb: 'Go back',
+    title: mayWrite() ? 'Go back to earlier rules' : 'Earlier rules',
+    text: mayWrite() && 'The present rules are kept as an earlier version, too.',
+    content: [field('Version', 'w6', versions), changes, mayWrite() && [warning, guarded.content]],
+    verb: mayWrite() && 'Go back',
     wide: true,
     async submit() {
       const to = chosen().revision;

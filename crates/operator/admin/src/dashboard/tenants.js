@@ -25,7 +25,7 @@ export function tenants(page, query) {
     controls: searchField('The beginning of a name', query.filter),
     columns: [
       ['Tenant', nameCell, 'text', (one) => one.name],
-      ['Connections', (one) => whole(one.connections), 'num', (one) => one.connections],
+      ['Connections', connections, 'num', (one) => one.connections],
       ['Sessions', (one) => used(one.sessions, one.quotas.sessions_max, whole), 'num', (one) => one.sessions],
       ['Stored', (one) => used(stored(one), one.quotas.stored_bytes_max, bytes), 'num', stored],
       ['Published', (one) => whole(one.published.messages), 'num', (one) => one.published.messages],
@@ -48,6 +48,11 @@ function stored({ queued, pending, retained, timers, streams }) {
 
 function used(amount, max, format) {
   return max > 0 ? `${format(amount)} of ${format(max)}` : format(amount);
+}
+
+/// The quota applies to each node, and the number is that of the cluster.
+function connections({ connections: count, quotas: { connections_max: max } }) {
+  return max > 0 ? `${whole(count)}, at most ${whole(max)} on each node` : whole(count);
 }
 
 function nameCell(tenant) {
