@@ -3563,6 +3563,11 @@ pub struct SessionOf {
     /// The most deliveries to return from its queue.
     #[prost(uint64, tag = "2")]
     pub queue_max: u64,
+    /// The lowest sequence number to return, and whether to return the messages too. Since protocol 10.
+    #[prost(uint64, tag = "3")]
+    pub queue_from: u64,
+    #[prost(bool, tag = "4")]
+    pub with_messages: bool,
 }
 /// Lists subscriptions after the given client and filter, ordered by client and filter.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3979,7 +3984,7 @@ pub struct ClientSubscription {
     #[prost(message, optional, tag = "2")]
     pub subscription: ::core::option::Option<Subscription>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuedFacts {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
@@ -3999,6 +4004,9 @@ pub struct QueuedFacts {
     /// Set if the delivery causes a receipt, and was read.
     #[prost(string, optional, tag = "8")]
     pub receipt_id: ::core::option::Option<::prost::alloc::string::String>,
+    /// Set for `SessionOf.with_messages`, if it was read. Since protocol 10.
+    #[prost(message, optional, tag = "9")]
+    pub message: ::core::option::Option<Publication>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Keepers {

@@ -8,6 +8,7 @@ mod https;
 mod integrations;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod messages;
 mod operations;
 mod proxy;
 mod questions;

@@ -19,6 +19,7 @@ mod idempotency;
 mod insight;
 mod large_backup;
 mod local_token;
+mod message_view;
 mod neighbours;
 mod proxied_names;
 mod publish;

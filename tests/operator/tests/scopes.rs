@@ -54,12 +54,14 @@ const LISTS: &str = "
 const NAMED: &str = r#"
     GET clients/{client}
     GET clients/{client}/story
+    GET queue?client=@/meter
     GET retained?filter=@/%23
     GET retained?filter=$tenant/@/%23
     GET retained/message?topic=@/state
     GET retained/tree?branch=@
     GET streams?name=@/log
     GET streams/messages?name=@/log
+    GET streams/messages?name=@/log&id=0-0
     GET streams/dead-letters?name=$queue/@/jobs
     GET streams/dead-letters/message?name=$queue/@/jobs&id=LETTER
     GET tenants/{tenant}

@@ -23,7 +23,8 @@ use tracing::info;
 use crate::access::{Granted, Peer};
 
 /// The routes whose answers have payloads. A trace has its own line.
-const PAYLOAD_PATHS: [&str; 10] = [
+const PAYLOAD_PATHS: [&str; 11] = [
+    "/api/v1/queue",
     "/api/v1/retained",
     "/api/v1/retained/message",
     "/api/v1/retained/tree",
@@ -90,6 +91,7 @@ struct PayloadRead {
     filter: Option<String>,
     topic: Option<String>,
     name: Option<String>,
+    client: Option<String>,
 }
 
 impl PayloadRead {
@@ -164,7 +166,12 @@ pub(crate) async fn log(
             && let Some(read) = PayloadRead::of(&uri)
             && let Some(left_out) = callers.with(peer, &granted, |limits| limits.read_line(&read))
         {
-            let subject = read.filter.or(read.topic).or(read.name).unwrap_or_default();
+            let subject = read
+                .filter
+                .or(read.topic)
+                .or(read.name)
+                .or(read.client)
+                .unwrap_or_default();
             info!(target: "audit", event = "payloads read", %peer, by, path, ?subject, left_out,
                 token_name, person, of_tenant);
         }

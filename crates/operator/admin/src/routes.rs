@@ -12,9 +12,11 @@ mod continuity;
 mod erased;
 mod history;
 mod login_service;
+mod message_view;
 mod messages;
 mod node;
 pub(crate) mod overview;
+mod queue;
 mod refusals;
 mod saved;
 mod sessions;
@@ -44,8 +46,9 @@ use self::erased::Erased;
 use self::signature::Signature;
 use self::{
     access_lists::*, client_subscriptions::*, clients::*, cluster::*, commands::*, comparison::*,
-    continuity::*, history::*, login_service::*, messages::*, node::*, overview::*, refusals::*, sessions::*,
-    story::*, streams::*, tenant_metrics::*, tenants::*, timers::*, top::*, topics::*, trace::*, tree::*,
+    continuity::*, history::*, login_service::*, messages::*, node::*, overview::*, queue::*, refusals::*,
+    sessions::*, story::*, streams::*, tenant_metrics::*, tenants::*, timers::*, top::*, topics::*, trace::*,
+    tree::*,
 };
 use crate::access::Granted;
 use crate::error::refusal;

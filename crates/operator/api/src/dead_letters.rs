@@ -63,6 +63,9 @@ pub struct DeadLetterDetail {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub properties: Option<String>,
+    /// The same properties as names and values, for people.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub readable_properties: Vec<(String, String)>,
     /// Seconds until the message expires. `None` if never.
     #[schema(required)]
     pub expires_in_s: Option<u32>,

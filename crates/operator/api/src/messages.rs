@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 use serde::Deserializer;
 use serde::de::Error;
 
-use crate::Encoding;
+use crate::{Encoding, MessageView};
 
 /// The longest wait for receipts, or for a reply.
 pub const WAIT_MS_MAX: u32 = 60_000;
@@ -81,27 +81,9 @@ pub struct WatchQuery {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[schema(as = Retained)]
 pub struct RetainedView {
-    /// Topic.
-    pub topic: String,
-    /// QoS of the publish.
-    pub qos: u8,
-    /// Size of the complete payload.
-    pub bytes: u64,
-    /// Payload. Lists contain only the beginning of long ones.
-    pub payload: String,
-    /// Encoding of `payload`.
-    pub encoding: Encoding,
-    /// Whether `payload` is shortened.
-    pub truncated: bool,
-    /// MQTT 5.0 properties in base64, for a backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub properties: Option<String>,
-    /// Seconds until the message expires. `None` if never.
-    #[schema(required)]
-    pub expires_in_s: Option<u64>,
-    /// Client id of the publisher.
-    pub publisher: String,
+    /// The message.
+    #[serde(flatten)]
+    pub message: MessageView,
     /// Time at which it was stored, in milliseconds since the Unix epoch, to the second. `None` if
     /// a version before 0.6.0 has stored it.
     #[schema(required)]

@@ -157,6 +157,11 @@ calls::routes! {
     client: get "/api/v1/clients/{client}", Tenants, name("client": String, "Client id.") => 200 ClientDetail,
         404;
 
+    /// The queued and in-flight messages of a persistent session, oldest first.
+    ///
+    /// A page may be short although more follow: continue until `next` is null.
+    queue: get "/api/v1/queue", Tenants, query(QueueQuery) => 200 Page<QueuedMessage>, 404;
+
     /// Disconnects a client from any node of the cluster.
     disconnect: post "/api/v1/clients/{client}/disconnect", Tenants, name("client": String, "Client id."),
         query(DisconnectQuery) => 204: "The client is being disconnected.", 404, 409;

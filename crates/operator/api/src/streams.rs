@@ -222,6 +222,10 @@ pub struct StoredMessagesQuery {
     pub since: Option<String>,
     /// Only messages stored before this time.
     pub until: Option<String>,
+    /// Only the message with this id, with its complete payload and its properties. Not for dead
+    /// letters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// `next` of the previous page.
     #[serde(default)]
     pub after: String,
@@ -237,18 +241,9 @@ pub struct StoredMessage {
     pub id: String,
     /// Milliseconds since the Unix epoch.
     pub stored_at_ms: u64,
-    /// Topic.
-    pub topic: String,
-    /// Client id of the publisher.
-    pub publisher: String,
-    /// Size of the complete payload.
-    pub bytes: u64,
-    /// The first 4 KiB of the payload.
-    pub payload: String,
-    /// Encoding of `payload`.
-    pub encoding: crate::Encoding,
-    /// Whether `payload` is shortened.
-    pub truncated: bool,
+    /// The message. A list has the first 4 KiB of its payload.
+    #[serde(flatten)]
+    pub message: crate::MessageView,
     /// Whether the group has finished the message.
     pub is_finished: bool,
 }

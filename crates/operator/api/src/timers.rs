@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::{Encoding, RestoreResult};
+use crate::{MessageView, RestoreResult};
 
 /// Selects a page of timers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
@@ -16,6 +16,9 @@ pub struct TimersQuery {
     pub client: String,
     /// Only the timers that this user has set.
     pub user: String,
+    /// Only the timer with this id, with its complete payload and its properties.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// `next` of the previous page.
     pub after: String,
     /// Maximum number of items.
@@ -29,28 +32,17 @@ pub struct TimersQuery {
 pub struct TimerView {
     /// Id, 32 hexadecimal digits.
     pub id: String,
-    /// Topic, without `$delayed/SECONDS/`.
-    pub topic: String,
+    /// The message.
+    #[serde(flatten)]
+    pub message: MessageView,
     /// The user property `timer-key`. Empty if there is none.
     pub key: String,
     /// Due time in milliseconds since the Unix epoch.
     pub due_at_ms: u64,
     /// Seconds until it is due, rounded up.
     pub due_in_s: u64,
-    /// QoS of the publish.
-    pub qos: u8,
     /// RETAIN flag of the publish.
     pub retain: bool,
-    /// Size of the complete payload.
-    pub bytes: u64,
-    /// Payload, or the beginning of a long one.
-    pub payload: String,
-    /// Encoding of `payload`.
-    pub encoding: Encoding,
-    /// Whether `payload` is shortened.
-    pub truncated: bool,
-    /// Client id of the publisher. Empty for the HTTP API.
-    pub publisher: String,
 }
 
 /// The timers to cancel.

@@ -196,6 +196,12 @@ pub(crate) enum CtlAbout {
     /// Publish a message, and wait until every destination has confirmed it. Exit code 3: not all
     /// of them did.
     Publish(PublishFlags),
+    /// Show one message with its payload and properties. `--output json` has the exact payload. Exit
+    /// code 4: it does not exist.
+    Message {
+        #[command(subcommand)]
+        command: super::message::MessageCommand,
+    },
     /// Take a queued command back. Needs `mqtt.receipts`. Exit code 3: it may have been sent to
     /// some device. Exit code 4: no queue has it.
     Cancel(super::cancel::CancelCommandFlags),
@@ -375,6 +381,13 @@ pub(crate) enum ClientsCommand {
     Show {
         /// Client id.
         client: String,
+    },
+    /// List the queued messages of a client with their payloads, oldest first.
+    Queue {
+        /// Client id.
+        client: String,
+        #[command(flatten)]
+        paging: Paging,
     },
     /// Show the last connections of a client and how they ended, and its dead letters.
     Story {

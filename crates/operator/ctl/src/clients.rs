@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use api::{
     Behind, BehindQuery, ClientCertificate, ClientDetail, ClientQuery, ClientView, ConnectionView, Covers,
-    DisconnectQuery, LastDisconnect, NewSubscription, OneSubscription, QueuedView, RefusalQuery, Retire,
-    SessionAction, SlowSubscriber, WillView, routes,
+    DisconnectQuery, LastDisconnect, NewSubscription, OneSubscription, QueueQuery, QueuedMessage, QueuedView,
+    RefusalQuery, Retire, SessionAction, SlowSubscriber, WillView, routes,
 };
 use serde_json::Value;
 use terminal::{cell, facts, span, table};
@@ -13,6 +13,7 @@ use terminal::{cell, facts, span, table};
 use super::arguments::{ClientFlags, ClientsCommand, Noun};
 use super::columns::{Column, table_of};
 use super::list::{fetch_all, print_notes};
+use super::search::preview;
 use super::{Ctl, harm, parse, refusals, story, success, success_body, typed};
 
 pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> anyhow::Result<ExitCode> {
@@ -23,6 +24,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
     match command {
         ClientsCommand::List(flags) => list(ctl, flags),
         ClientsCommand::Show { client } => show(ctl, client),
+        ClientsCommand::Queue { client, paging } => queue(ctl, client, paging.limit),
         ClientsCommand::Story { client } => story::show(ctl, client),
         ClientsCommand::Disconnect { client, end_session } => {
             let session = if *end_session {
@@ -276,6 +278,21 @@ fn certificate_facts(certificate: ClientCertificate) -> [(&'static str, String);
         ("alternative names", cell(&alternatives.join(", "))),
         ("fingerprint", cell(&certificate.fingerprint)),
     ]
+}
+
+fn queue(ctl: &Ctl<'_>, client: &str, limit: usize) -> anyhow::Result<ExitCode> {
+    let query = QueueQuery {
+        client: client.to_owned(),
+        ..QueueQuery::default()
+    };
+    let columns: [Column<QueuedMessage>; _] = [
+        ("DELIVERY", |one| cell(&one.id)),
+        ("ID", |one| cell(&one.receipt_id)),
+        ("PUBLISHER", |one| cell(&one.message.publisher)),
+        ("TOPIC", |one| cell(&one.message.topic)),
+        ("MESSAGE", |one| preview(&one.message)),
+    ];
+    fetch_all(ctl, routes::queue(&query), limit)?.print(ctl, columns)
 }
 
 fn queue_table(queue: &[QueuedView]) -> String {

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use api::{
-    Call, DeadLetterCount, DeadLetterDetail, DeadLetterPartQuery, DeadLetterSelection, DeadLetterView,
-    DeadLettersQuery, Encoding, OneDeadLetter, routes,
+    Call, DeadLetterCount, DeadLetterPartQuery, DeadLetterSelection, DeadLetterView, DeadLettersQuery,
+    OneDeadLetter, routes,
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
-use terminal::{EXIT_NOT_FOUND, cell, facts, plain, span};
+use terminal::{EXIT_NOT_FOUND, cell};
 
-use super::Ctl;
 use super::columns::Column;
 use super::list::fetch_all;
 use super::search::SearchFlags;
 use super::streams::{GroupName, timestamp};
+use super::{Ctl, message};
 
 /// The argument that names the owner of dead letters.
 pub(crate) trait DeadLetterOwner: Args {
@@ -38,8 +38,7 @@ pub(crate) enum DeadLettersCommand<G: DeadLetterOwner> {
         #[command(flatten)]
         search: SearchFlags,
     },
-    /// Show one dead letter with its payload. `--output json` has the exact payload and the
-    /// properties.
+    /// Show one dead letter with its payload and properties. `--output json` has the exact payload.
     Show {
         #[command(flatten)]
         group: G,
@@ -75,8 +74,7 @@ pub(super) fn run(
                 name: group.group(),
                 id: id.clone(),
             };
-            ctl.show(routes::dead_letter(&query), details)?;
-            Ok(ExitCode::SUCCESS)
+            message::show(ctl, routes::dead_letter(&query))
         }
         DeadLettersCommand::Requeue(selection) => take_out(ctl, selection, "requeued", |part, all| {
             routes::requeue_dead_letters(part, all)
@@ -114,32 +112,6 @@ fn list(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow::Result<ExitCo
         return all.print(ctl, [id, stored, failed, publisher, bytes, topic, answer]);
     }
     all.print(ctl, columns)
-}
-
-fn details(detail: &DeadLetterDetail) -> String {
-    let letter = &detail.letter;
-    let form = match detail.encoding {
-        Encoding::Utf8 => "text",
-        Encoding::Base64 => "binary, shown in base64",
-    };
-    let mut known = vec![
-        ("id", cell(&letter.id)),
-        ("topic", cell(&letter.topic)),
-        ("publisher", cell(&letter.publisher)),
-        ("qos", cell(&letter.qos)),
-        ("stored at", timestamp(letter.stored_at_ms)),
-        ("failed at", timestamp(letter.failed_at_ms)),
-        ("deliveries", cell(&letter.deliveries)),
-        ("last member", cell(&letter.member)),
-    ];
-    if !letter.answer.is_empty() {
-        known.push(("answer", cell(&letter.answer)));
-    }
-    known.push(("expires in", span(detail.expires_in_s)));
-    known.push(("payload", format!("{} bytes, {form}", letter.bytes)));
-    let known = facts(&known);
-    let lines = detail.payload.lines().map(|line| plain(line) + "\n");
-    format!("{known}\n{}", lines.collect::<String>())
 }
 
 /// Requeues or discards dead letters. `action` is the last part of the path.

@@ -28,7 +28,7 @@ pub(super) fn retained(ctl: &Ctl<'_>, filter: &str, dry_run: bool) -> anyhow::Re
         })
     };
     let is_complete = for_each_page(ctl, list, |page: Vec<RetainedView>| {
-        let topics: Vec<String> = page.into_iter().map(|one| one.topic).collect();
+        let topics: Vec<String> = page.into_iter().map(|one| one.message.topic).collect();
         matched += topics.len();
         if dry_run {
             return print_names(ctl, &topics);

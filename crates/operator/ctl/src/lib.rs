@@ -31,6 +31,7 @@ mod leave;
 mod list;
 mod local_token;
 mod login_time;
+mod message;
 mod migration;
 mod node;
 mod one_node;
@@ -130,6 +131,7 @@ pub fn run(arguments: &CtlArguments) -> anyhow::Result<ExitCode> {
         CtlAbout::Routes(noun) => topics::routes(&ctl, noun.list_flags()),
         CtlAbout::Explain(flags) => topics::explain(&ctl, flags),
         CtlAbout::Retained(noun) => retained::run(&ctl, noun),
+        CtlAbout::Message { command } => message::run(&ctl, command),
         CtlAbout::Cancel(flags) => cancel::run(&ctl, flags),
         CtlAbout::Timers(noun) => timers::run(&ctl, noun),
         CtlAbout::Publish(flags) => publish::run(&ctl, flags),

@@ -62,18 +62,14 @@ fn list(ctl: &Ctl<'_>, flags: &RetainedFlags) -> anyhow::Result<ExitCode> {
         ..RetainedQuery::default()
     };
     let columns: [Column<RetainedView>; _] = [
-        ("TOPIC", |one| cell(&one.topic)),
-        ("QOS", |one| cell(&one.qos)),
-        ("BYTES", |one| cell(&one.bytes)),
-        ("EXPIRES IN", |one| span(one.expires_in_s)),
-        ("PUBLISHER", |one| cell(&one.publisher)),
-        ("MESSAGE", payload_preview),
+        ("TOPIC", |one| cell(&one.message.topic)),
+        ("QOS", |one| cell(&one.message.qos)),
+        ("BYTES", |one| cell(&one.message.bytes)),
+        ("EXPIRES IN", |one| span(one.message.expires_in_s)),
+        ("PUBLISHER", |one| cell(&one.message.publisher)),
+        ("MESSAGE", |one| preview(&one.message)),
     ];
     fetch_all(ctl, routes::retained(&query), flags.paging.limit)?.print(ctl, columns)
-}
-
-fn payload_preview(message: &RetainedView) -> String {
-    preview(&message.payload, message.encoding, message.truncated)
 }
 
 fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
@@ -93,9 +89,11 @@ fn tree(ctl: &Ctl<'_>, branch: &str, limit: usize) -> anyhow::Result<ExitCode> {
             )
         }),
         ("PUBLISHER", |one| {
-            cell(&one.message.as_ref().map(|message| message.publisher.clone()))
+            cell(&one.message.as_ref().map(|view| view.message.publisher.clone()))
         }),
-        ("MESSAGE", |one| cell(&one.message.as_ref().map(payload_preview))),
+        ("MESSAGE", |one| {
+            cell(&one.message.as_ref().map(|view| preview(&view.message)))
+        }),
     ];
     fetch_all(ctl, routes::retained_tree(&query), limit)?.print(ctl, columns)
 }
@@ -112,7 +110,7 @@ fn delete(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
 fn show(ctl: &Ctl<'_>, topic: &str) -> anyhow::Result<ExitCode> {
     let topic = topic.to_owned();
     let call = routes::retained_message(&OneTopic { topic });
-    ctl.show(call, |message: &RetainedView| {
+    ctl.show(call, |RetainedView { message, .. }| {
         if message.encoding != Encoding::Utf8 {
             eprintln!("binary payload, encoded as base64:");
         }

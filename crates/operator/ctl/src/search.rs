@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use api::{Encoding, StoredMessage, StoredMessagesQuery, routes};
+use api::{Encoding, MessageView, StoredMessage, StoredMessagesQuery, routes};
 use clap::Args;
 use terminal::cell;
 
@@ -47,24 +47,22 @@ pub(super) fn messages(ctl: &Ctl<'_>, name: &str, flags: &SearchFlags) -> anyhow
         ("ID", |one| cell(&one.id)),
         ("STORED AT", |one| timestamp(one.stored_at_ms)),
         ("FINISHED", |one| cell(&one.is_finished)),
-        ("PUBLISHER", |one| cell(&one.publisher)),
-        ("BYTES", |one| cell(&one.bytes)),
-        ("TOPIC", |one| cell(&one.topic)),
-        ("MESSAGE", |one| {
-            preview(&one.payload, one.encoding, one.truncated)
-        }),
+        ("PUBLISHER", |one| cell(&one.message.publisher)),
+        ("BYTES", |one| cell(&one.message.bytes)),
+        ("TOPIC", |one| cell(&one.message.topic)),
+        ("MESSAGE", |one| preview(&one.message)),
     ];
     fetch_all(ctl, routes::stored_messages(&query), flags.paging.limit)?.print(ctl, columns)
 }
 
 /// The beginning of a payload, for a table.
-pub(super) fn preview(payload: &String, encoding: Encoding, is_truncated: bool) -> String {
-    if encoding == Encoding::Base64 {
+pub(super) fn preview(message: &MessageView) -> String {
+    if message.encoding == Encoding::Base64 {
         return "(binary)".to_owned();
     }
-    let text = cell(payload);
+    let text = cell(&message.payload);
     let mut preview: String = text.chars().take(PREVIEW_MAX).collect();
-    if preview.len() < text.len() || is_truncated {
+    if preview.len() < text.len() || message.truncated {
         preview.push('…');
     }
     preview

@@ -13,6 +13,7 @@ use super::Ctl;
 use super::arguments::{Noun, Paging};
 use super::columns::Column;
 use super::list::fetch_all;
+use super::search::preview;
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct TimerFlags {
@@ -71,11 +72,12 @@ fn list(ctl: &Ctl<'_>, flags: &TimerFlags) -> anyhow::Result<ExitCode> {
     let columns: [Column<TimerView>; _] = [
         ("ID", |one| cell(&one.id)),
         ("DUE IN", |one| span(Some(one.due_in_s))),
-        ("TOPIC", |one| cell(&one.topic)),
+        ("TOPIC", |one| cell(&one.message.topic)),
         ("KEY", |one| cell(&one.key)),
-        ("QOS", |one| cell(&one.qos)),
-        ("BYTES", |one| cell(&one.bytes)),
-        ("PUBLISHER", |one| cell(&one.publisher)),
+        ("QOS", |one| cell(&one.message.qos)),
+        ("BYTES", |one| cell(&one.message.bytes)),
+        ("PUBLISHER", |one| cell(&one.message.publisher)),
+        ("MESSAGE", |one| preview(&one.message)),
     ];
     fetch_all(ctl, routes::timers(&query), flags.paging.limit)?.print(ctl, columns)
 }

@@ -190,7 +190,7 @@ fn runbooks_need_no_token_but_the_history_does() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
-async fn retained_numbers_keep_their_digits_and_base64_is_labelled() -> Result<()> {
+async fn retained_numbers_keep_their_digits_and_binary_is_shown_in_hex() -> Result<()> {
     let (browser, broker) = (browser().await?, Broker::start(BrokerOptions::default())?);
     let mut client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("meter")).await?;
     let reading = Message::new("reading", "[1712345678901234567,1.0]");
@@ -202,7 +202,7 @@ async fn retained_numbers_keep_their_digits_and_base64_is_labelled() -> Result<(
     page.click("reading").await?;
     page.expect("1712345678901234567,\n  1.0").await?;
     page.click("image").await?;
-    page.expect("shown as base64").await
+    page.expect("000000  ff 00").await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -40,6 +40,7 @@ async fn poison_message_is_listed_read_and_requeued() {
     assert!(ctl(&broker, "shares dead-letters list GROUP").contains(&format!("\n{id} ")));
     let show = format!("shares dead-letters show GROUP {id}");
     assert!(ctl(&broker, &show).ends_with("\n\nbad\\u001b[2J\norder\n"));
+    assert!(ctl(&broker, &show).contains("a=b\n"), "its user property");
     let detail = ctl_json(&broker, &show);
     assert_eq!(detail["payload"], "bad\u{1b}[2J\norder");
     assert_eq!(detail["properties"], "JgABYQABYg==");

@@ -144,7 +144,7 @@ impl Node {
         }
     }
 
-    /// An id that no other message of the cluster has.
+    /// An id that no other message of the cluster has. The API reads the time from its first part.
     fn unique_id(&self) -> String {
         let number = self.next_message.fetch_add(1, Relaxed);
         format!(

@@ -107,15 +107,22 @@ impl Ops {
         client: &str,
         queue_max: usize,
     ) -> Result<Option<SessionDetails>, ShardUnavailable> {
-        let shard = self.shards.shard_of_client(client);
-        let question = Question::Session(SessionOf {
+        let of = SessionOf {
             client: client.to_owned(),
             queue_max: queue_max as u64,
-        });
-        let found = self
-            .ask_shard(shard, question)
-            .await
-            .ok_or(ShardUnavailable(shard))?;
+            ..SessionOf::default()
+        };
+        self.session_of(of).await
+    }
+
+    /// Like [`session`](Self::session), with any part of the queue.
+    ///
+    /// # Errors
+    /// No replica of its shard answered.
+    pub async fn session_of(&self, of: SessionOf) -> Result<Option<SessionDetails>, ShardUnavailable> {
+        let shard = self.shards.shard_of_client(&of.client);
+        let found = self.ask_shard(shard, Question::Session(of)).await;
+        let found = found.ok_or(ShardUnavailable(shard))?;
         let queue = found.queue;
         let subscriptions = found.subscriptions.into_iter();
         Ok(found.sessions.into_iter().next().map(|facts| SessionDetails {

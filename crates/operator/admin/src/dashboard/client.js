@@ -6,6 +6,7 @@ import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
 import { bytes, counted, dateAndTime, expiry, span, whole } from './format.js';
 import { isOperator, mayWrite, nodeLink, onLive, refresh } from './live.js';
+import { queueCard } from './queue.js';
 import { refusalCard } from './refusals.js';
 import { SUBSCRIPTION_COLUMNS } from './routes.js';
 import { endText, storyCards } from './story.js';
@@ -20,7 +21,6 @@ import {
   field,
   heading,
   hint,
-  iconButton,
   input,
   link,
   mono,
@@ -29,25 +29,18 @@ import {
   table,
 } from './widgets.js';
 
-const QUEUE_COLUMNS = [
-  ['Topic', (message) => message.topic && mono(message.topic), 'text'],
-  ['Size', (message) => bytes(message.bytes), 'num side-cell'],
-  ['QoS', (message) => message.qos],
-  ['State', deliveryState, 'soft'],
-  ['Expires', (message) => expiry(message.expires_in_s), 'soft'],
-  ['Sequence', (message) => message.sequence, 'num soft'],
-];
-
 export function clientPage(page, id) {
   const path = `clients/${pathName(id)}`;
   const [state, actions, trace] = [h('span'), h('div', { class: 'row' }), traceCard(id)];
   /** @type {any[]} */
-  const sections = Array.from({ length: 5 }, () => h('div', { class: 'optional' }));
-  const story = storyCards(id);
+  const sections = Array.from({ length: 4 }, () => h('div', { class: 'optional' }));
+  const [story, queue] = [storyCards(id), queueCard(id)];
   page.append(
     h('a', { href: '#/clients', class: 'back small' }, icon('back'), 'All clients'),
     heading(mono(id), state, actions),
-    ...sections.toSpliced(-1, 0, isOperator() ? trace.element : '').toSpliced(2, 0, story.element),
+    ...sections.toSpliced(2, 0, story.element),
+    isOperator() ? trace.element : '',
+    queue.element,
   );
   let identity = { client: id };
   const newest = newestOnly();
@@ -67,9 +60,9 @@ export function clientPage(page, id) {
       error ? unavailable(error) : summary(client),
       refusalCard(refusals, id),
       session && subscriptionCard(client),
-      session && queueCard(client),
     ];
     sections.forEach((section, index) => update(section, content[index]));
+    queue.set(session);
     update(state, session && statePill(session));
     update(
       actions,
@@ -260,40 +253,4 @@ function subscriptionCard({ subscriptions, notes }) {
     subscriptions.length ? table(SUBSCRIPTION_COLUMNS, subscriptions) : body(hint('None')),
     notes.map((note) => body(banner('warn', prose(note)))),
   );
-}
-
-function queueCard({ queue, session }) {
-  const count = `${queue.length < session.queued_messages ? `first ${queue.length} of ` : ''}${whole(session.queued_messages)}`;
-  const cancelButton = (message) =>
-    mayWrite() &&
-    message.receipt_id &&
-    !message.sent_before &&
-    !session.connected &&
-    iconButton('remove', `Cancel the command to ${message.topic}`, () =>
-      cancelCommand(session.client_id, message),
-    );
-  const columns = [...QUEUE_COLUMNS, ['', cancelButton, 'num side-cell']];
-  return queue.length > 0 && card('Queued messages', hint(count), table(columns, queue));
-}
-
-async function cancelCommand(client_id, { receipt_id: id, topic }) {
-  const isDone = await dialog({
-    title: 'Cancel this command?',
-    text: `${client_id} will not get the message to ${topic}. Other devices still get it.`,
-    verb: 'Discard the command',
-    danger: true,
-    async submit() {
-      const answer = await ask('commands/cancel', { method: 'POST', body: { id, client_id } });
-      if (answer.cancelled) return 'Cancelled';
-      return answer.may_have_been_sent
-        ? 'Not cancelled: the command may have been sent'
-        : 'Not cancelled: the command has left the queue';
-    },
-  });
-  if (isDone) refresh();
-}
-
-function deliveryState({ received, sent_before }) {
-  if (received) return 'received, PUBREL pending';
-  return sent_before ? 'may have been sent' : 'queued';
 }

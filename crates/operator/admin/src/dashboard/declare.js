@@ -3,36 +3,24 @@
 import { ask } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
 import { h, show } from './dom.js';
-import { bytes, dateAndTime, span } from './format.js';
+import { bytes, counted, dateAndTime, span } from './format.js';
 import { lossByLimits } from './harm.js';
+import { changedLimits, limitFields } from './limits.js';
 import { orMissing, Seen } from './seen.js';
 import { field, input, prose } from './widgets.js';
 
-/// The limits of a declaration: key, label, size of the label's unit, and help.
-/** @type {[string, string, number, string][]} */
-const LIMITS = [
-  ['keep_for_seconds', 'Keep for (hours)', 3600, 'A group can be rewound this far.'],
-  ['bytes_max', 'Size limit (MiB)', 2 ** 20, 'Empty: only the disk limits it.'],
-];
-
 /// Declares a `group` or a `stream`. With `present`, changes the limits of that one.
 export function declare(kind, present) {
-  const shown = (key, unit) => (present?.[key] ? String(present[key] / unit) : '');
-  const limits = LIMITS.map(([key, label, unit, help]) =>
-    field(label, 'w3', input(key, { type: 'number', min: 0, step: 'any', value: shown(key, unit) }), help),
-  );
   const warning = h('div', { class: 'w6 optional' });
   let [seen, warnedOf] = [present && seenStream(present.name, present), ''];
   return dialog({
     title: present ? `Declare ${present.name}` : `Declare a ${kind}`,
     text: 'It collects messages without any client, until it is deleted. Lower limits delete messages.',
-    content: [!present && identityFields(kind), limits, warning],
+    content: [!present && identityFields(kind), limitFields(kind, present), warning],
     verb: 'Declare',
     async submit(values) {
       const body = present ? { name: present.name } : identityOf(kind, values);
-      // An omitted limit keeps its value.
-      for (const [key, , unit] of LIMITS)
-        if (values[key] !== shown(key, unit)) body[key] = Math.ceil(values[key] * unit);
+      Object.assign(body, changedLimits(values, present));
       if (!present && seen?.value?.name !== body.name) seen = seenStream(body.name, null);
       if (present && !seen.value) throw new Error('It no longer exists. To start it anew, declare it in the list.');
       const loss = seen.value && lossByLimits((await readStream(body.name)) ?? seen.value, body);
@@ -97,4 +85,25 @@ export function rewind(name, shownName = name) {
       return `Rewound to ${dateAndTime(to_ms)}${skipped ? `. Skipped messages: ${skipped}` : ''}`;
     },
   });
+}
+
+/// Deletes a stream or group after a confirmation that says how many messages it has now.
+export async function deleteStream(name) {
+  const [one] = (await ask('streams', { query: { name } })).streams;
+  const messages = `${one.is_complete ? '' : 'at least '}${counted(one.messages, 'stored message')}`;
+  const ofGroup =
+    `, ${one.backlog} of them unfinished, and ${counted(one.dead_letters, 'dead letter')}. ` +
+    'A group with persistent members starts again, empty';
+  const seen = seenStream(name, one, 'Confirm again to delete it as it is now.');
+  const isDeleted = await dialog({
+    title: `Delete ${name}?`,
+    text: `This deletes ${messages}${one.kind === 'group' ? ofGroup : ''}. It cannot be undone.`,
+    verb: `Delete the ${one.kind}`,
+    danger: true,
+    async submit() {
+      await seen.change((condition) => ask('streams', { method: 'DELETE', query: { name }, condition }));
+      return `Deleted ${name}`;
+    },
+  });
+  if (isDeleted) location.hash = '#/streams';
 }

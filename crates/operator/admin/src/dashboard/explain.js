@@ -4,7 +4,7 @@ import { ask, newestOnly } from './api.js';
 import { h, show } from './dom.js';
 import { counted, whole } from './format.js';
 import { nodeName } from './live.js';
-import { banner, card, field, input, link, reporting, select } from './widgets.js';
+import { banner, card, field, input, link, mono, reporting, select } from './widgets.js';
 
 export function explainCard() {
   const topic = input('topic', { placeholder: 'fleet/7/position', required: true });
@@ -59,7 +59,7 @@ function steps({ matched, node, here, nodes, shards, groups, streams, integratio
 }
 
 function step(mark, delivers, title, clients = []) {
-  const chip = (id) => h('a', { class: 'pill mono', href: `#/clients/${encodeURIComponent(id)}` }, id);
+  const chip = (id) => h('a', { class: 'pill', href: `#/clients/${encodeURIComponent(id)}` }, mono(id));
   return h(
     'div',
     { class: delivers ? 'step' : 'step off' },

@@ -3,12 +3,12 @@
 import { ask } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show } from './dom.js';
-import { bytes, counted, dateAndTime, expiry } from './format.js';
+import { counted, dateAndTime } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
-import { payloadView } from './retained.js';
+import { showMessage, topicButton } from './message.js';
 import { searchOptions } from './search.js';
-import { button, clientLink, empty, facts, iconButton, mono, reporting, toast } from './widgets.js';
+import { button, empty, iconButton, mono, publisherLink, toast } from './widgets.js';
 
 const PATH = 'streams/dead-letters';
 
@@ -28,7 +28,7 @@ export function deadLetterCard(name, cause) {
 
 function letterList(name, [causeTitle, causeOf]) {
   const change = (action, selection) => () => action({ name, ...selection }).then(list.reload);
-  const open = (id) => reporting(() => showLetter(name, id, [causeTitle, causeOf]));
+  const open = (id) => () => showLetter(name, id, [causeTitle, causeOf]);
   const list = new List({
     ...searchOptions(
       PATH,
@@ -38,14 +38,12 @@ function letterList(name, [causeTitle, causeOf]) {
       mayWrite() && button('Discard all', change(discard, { all: true }), 'danger'),
     ),
     columns: [
-      ['Topic', ({ id, topic }) => h('button', { class: 'link mono', onclick: open(id) }, topic), 'text'],
-      [causeTitle, (letter) => h('div', { class: 'clamp' }, causeOf(letter)), 'text wide'],
-      ['Publisher', (letter) => letter.publisher && clientLink(letter.publisher), 'text'],
+      ['Topic', ({ id, topic }) => topicButton(topic, open(id)), 'text'],
+      [causeTitle, causeOf, 'text wide'],
+      ['Publisher', (letter) => publisherLink(letter.publisher), 'text'],
       ['Deliveries', (letter) => letter.deliveries, 'num'],
       ['Id', (letter) => mono(letter.id), 'soft'],
-      ['Stored', (letter) => dateAndTime(letter.stored_at_ms), 'soft'],
       ['Failed', (letter) => dateAndTime(letter.failed_at_ms), 'soft'],
-      ['Size', (letter) => bytes(letter.bytes), 'num'],
       mayWrite() && [
         '',
         ({ id }) => [
@@ -62,16 +60,7 @@ function letterList(name, [causeTitle, causeOf]) {
 
 async function showLetter(name, id, [causeTitle, causeOf]) {
   const letter = await ask(`${PATH}/message`, { query: { name, id } });
-  const known = facts({
-    Topic: mono(letter.topic),
-    Publisher: letter.publisher && clientLink(letter.publisher),
-    [causeTitle]: causeOf(letter),
-    Stored: dateAndTime(letter.stored_at_ms),
-    Failed: dateAndTime(letter.failed_at_ms),
-    Expires: expiry(letter.expires_in_s),
-  });
-  const content = h('div', { class: 'stack w6' }, payloadView(letter), known);
-  return dialog({ title: `Dead letter ${id}`, content, wide: true });
+  return showMessage('Dead letter', letter, { [causeTitle]: causeOf(letter), Deliveries: letter.deliveries });
 }
 
 /// Requeues or discards dead letters, in as many requests as it takes. Returns their count.

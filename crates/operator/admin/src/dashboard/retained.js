@@ -3,25 +3,22 @@
 import { ask, newestOnly } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show, update } from './dom.js';
-import { bytes, counted, exactTime, expiry, whole } from './format.js';
+import { counted, exactTime, whole } from './format.js';
 import { List, trimmed } from './list.js';
 import { mayWrite } from './live.js';
+import { messageView, preview, topicButton } from './message.js';
 import { orMissing, Seen } from './seen.js';
-import { preview, watchCard } from './watch.js';
+import { watchCard } from './watch.js';
 import {
   asOfNow,
   button,
   card,
   empty,
-  facts,
   heading,
-  hint,
   iconButton,
   link,
   mono,
-  pill,
   publisherLink,
-  reporting,
   searchField,
 } from './widgets.js';
 
@@ -94,8 +91,8 @@ function columns(open, remove) {
   const ofMessage = (content) => (item) => messageOf(item) && content(messageOf(item));
   const name = (item) =>
     messageOf(item)
-      ? h('button', { class: 'link mono blanks', onclick: reporting(() => open(item.topic)) }, item.topic)
-      : link(h('strong', { class: 'mono blanks' }, item.topic), 'retained', { filter: item.topic });
+      ? topicButton(item.topic, () => open(item.topic))
+      : link(h('strong', {}, mono(item.topic)), 'retained', { filter: item.topic });
   const below = (item) => (messageOf(item) ? 0 : item.count);
   const storedAt = (item) => messageOf(item)?.stored_at_ms ?? 0;
   const removal = (item) => !messageOf(item) && iconButton('remove', `Delete ${item.topic}`, () => remove(item));
@@ -145,28 +142,16 @@ async function messagesUpTo(filter, count) {
 
 function messageCard(message, remove) {
   return card(
-    mono(message.topic),
-    pill('info', `QoS ${message.qos}`),
+    'Retained message',
+    null,
     h(
       'div',
       { class: 'body stack' },
-      payloadView(message),
+      messageView(message, { Shard: message.shard }),
       asOfNow(),
-      facts({
-        Size: bytes(message.bytes),
-        Publisher: publisherLink(message.publisher),
-        Stored: message.stored_at_ms && exactTime(message.stored_at_ms),
-        Expires: expiry(message.expires_in_s),
-        Shard: message.shard,
-      }),
       mayWrite() && h('div', { class: 'row' }, button('Delete', remove, 'danger')),
     ),
   );
-}
-
-export function payloadView({ payload, encoding }) {
-  if (encoding === 'utf8') return h('pre', {}, pretty(payload));
-  return [hint('Binary payload, shown as base64'), h('pre', {}, payload)];
 }
 
 function deleteMessage(message) {
@@ -187,18 +172,4 @@ function deleteMessage(message) {
       return 'Deleted';
     },
   });
-}
-
-/// Indents JSON. Returns the text unchanged if more than its white space would change, as with
-/// duplicate keys, or with large numbers in a browser without `JSON.rawJSON`.
-function pretty(text) {
-  if (!/^\s*[[{]/.test(text)) return text;
-  // @ts-expect-error TypeScript does not know `JSON.rawJSON` yet.
-  const keepSource = (_, value, context) => (context?.source ? JSON.rawJSON(context.source) : value);
-  try {
-    const indented = JSON.stringify(JSON.parse(text, keepSource), null, 2);
-    return indented.replace(/\s/g, '') === text.replace(/\s/g, '') ? indented : text;
-  } catch {
-    return text;
-  }
 }

@@ -47,7 +47,7 @@ function deadLetterCard({ dead_letters: letters }, publisher) {
     ['Group', ({ group }) => link(mono(group), 'streams', { name: group, publisher }), 'text'],
     ['Topic', ({ topic }) => mono(topic), 'text wide'],
     ['Failed', (letter) => exactTime(letter.failed_at_ms), 'soft'],
-    ['Answer', (letter) => letter.answer && h('div', { class: 'clamp' }, letter.answer), 'soft text'],
+    ['Answer', (letter) => letter.answer, 'soft text'],
   ];
   return letters.length > 0 && card('Dead letters', null, table(columns, letters));
 }

@@ -1,7 +1,7 @@
 // Page of streams and of the groups of shared subscriptions: all of them, or one in detail.
 
 import { ask } from './api.js';
-import { declare, rewind } from './declare.js';
+import { declare, deleteStream, rewind } from './declare.js';
 import { h, icon, update } from './dom.js';
 import { bytes, counted, short, span, whole } from './format.js';
 import { HOUR_MS, loadHistory, period } from './history.js';
@@ -151,6 +151,7 @@ function streamPage(page, name) {
     const buttons = one && [
       button(one.is_declared ? 'Change limits' : 'Declare', () => declare(one.kind, latest).then(refresh)),
       one.kind === 'group' && button('Rewind', () => rewind(name).then(refresh)),
+      button('Delete', () => deleteStream(name), 'danger'),
     ];
     update(actions, mayWrite() && buttons);
     update(state, one && description(one));

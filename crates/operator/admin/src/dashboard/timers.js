@@ -1,13 +1,13 @@
-// Page of timers: list and cancel.
+// Page of timers: list, show and cancel.
 
 import { ask } from './api.js';
 import { dialog } from './dialog.js';
 import { h } from './dom.js';
-import { dateAndTime, span } from './format.js';
+import { bytes, dateAndTime, span } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
-import { preview } from './watch.js';
-import { empty, heading, iconButton, mono, searchField } from './widgets.js';
+import { messageView, preview, readMessage, showMessage, topicButton } from './message.js';
+import { empty, heading, iconButton, mono, publisherLink, searchField } from './widgets.js';
 
 /// A filter without wildcards also finds the topics below it.
 const withBranch = (filter) => (/^$|[+#]/.test(filter) ? filter : `${filter.replace(/\/$/, '')}/#`);
@@ -17,10 +17,12 @@ export function timers(page, query) {
     request: ({ filter }) => ['timers', { filter: withBranch(filter) }],
     controls: searchField('A branch or filter: alarms, +/door/#', query.filter),
     columns: [
-      ['Topic', ({ topic }) => mono(topic), 'text'],
+      ['Topic', (timer) => topicButton(timer.topic, () => open(timer)), 'text'],
       ['Key', ({ key }) => key, 'soft text'],
       ['Due', (timer) => h('span', { title: dateAndTime(timer.due_at_ms) }, `in ${span(timer.due_in_s)}`)],
       ['Message', preview, 'wide'],
+      ['Publisher', (timer) => publisherLink(timer.publisher), 'text'],
+      ['Size', (timer) => bytes(timer.bytes), 'num'],
       [
         '',
         (timer) =>
@@ -38,10 +40,13 @@ export function timers(page, query) {
       ),
   });
 
-  async function cancel({ id, topic }) {
+  async function cancel({ id }) {
+    const timer = await readMessage('timers', { id });
     const isDone = await dialog({
       title: 'Cancel this timer?',
-      text: `Its message to ${topic} will not be published.`,
+      text: 'This message will not be published.',
+      content: messageView(timer, details(timer)),
+      wide: true,
       verb: 'Discard the message',
       danger: true,
       async submit() {
@@ -53,4 +58,13 @@ export function timers(page, query) {
   }
 
   page.append(heading('Timers', 'Messages that will be published later, the earliest first.'), list.element);
+}
+
+async function open({ id }) {
+  const timer = await readMessage('timers', { id });
+  return showMessage('Timer', timer, details(timer));
+}
+
+function details({ key, retain }) {
+  return { Key: key && mono(key), Retain: retain && 'yes' };
 }

@@ -3,7 +3,8 @@
 import { follow } from './api.js';
 import { h, show } from './dom.js';
 import { clock } from './format.js';
-import { button, card, hint, mono, publisherLink, table } from './widgets.js';
+import { preview } from './message.js';
+import { button, card, mono, publisherLink, table } from './widgets.js';
 
 /// Maximum number of messages on the page.
 const MESSAGES_MAX = 100;
@@ -46,9 +47,4 @@ export function watchCard(filter) {
     }
   }
   return { element: card('Live messages', toggle, status, rows), stop: () => running?.abort() };
-}
-
-/// The beginning of a payload, in one line.
-export function preview({ encoding, payload }) {
-  return encoding === 'utf8' ? h('span', { class: 'clip mono soft' }, payload.slice(0, 200)) : hint('binary');
 }

@@ -31,8 +31,15 @@ export function asOfNow() {
   return hint(`As of ${clock(Date.now())}. This does not refresh itself.`);
 }
 
-export function mono(text) {
-  return h('span', { class: 'mono' }, text);
+/// Names up to this length are not wrapped in a table.
+const SHORT_NAME_MAX = 28;
+
+/// A name, such as an id or a topic. Blanks at its ends and doubled ones are marked.
+export function mono(name) {
+  if (typeof name !== 'string') return h('span', { class: 'mono' }, name);
+  const mark = (part, index) => (index % 2 ? h('span', { class: 'blanks' }, part) : part);
+  const parts = name.split(/(^ +| +$| {2,})/).map(mark);
+  return h('span', { class: name.length > SHORT_NAME_MAX ? 'mono' : 'mono short' }, parts);
 }
 
 export function pill(kind, text) {

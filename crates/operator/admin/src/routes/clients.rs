@@ -297,11 +297,11 @@ async fn delete_if_offline(operator: &Operator, client: &str) -> Result<bool, Ad
     ended.map_err(AdminError::unavailable)
 }
 
-fn silent_shard(ShardUnavailable(shard): ShardUnavailable) -> AdminError {
+pub(super) fn silent_shard(ShardUnavailable(shard): ShardUnavailable) -> AdminError {
     AdminError::Unavailable(format!("no node with a replica of shard {shard} responded"))
 }
 
-fn unknown_client(client: &str) -> AdminError {
+pub(super) fn unknown_client(client: &str) -> AdminError {
     AdminError::NotFound(format!("client `{client}` is not connected and has no session"))
 }
 

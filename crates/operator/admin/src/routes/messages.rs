@@ -9,7 +9,7 @@ use axum::Extension;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{ErrorResponse, NoContent, Response};
 use broker::operator::{self, KEY_PROPERTY, NewMessage, Operator, ReceiptTally, ReplyWaiter};
-use broker::operator::{WaitingPlace, WatchError, beginning};
+use broker::operator::{WaitingPlace, WatchError};
 use cluster::proto::Publication;
 use cluster::tag;
 use futures_util::stream::unfold;
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::conditions::{Condition, Tagged, etag};
-use super::saved::{Lines, decode_content, properties_text};
+use super::message_view::message_view;
+use super::saved::{Lines, decode_content};
 use super::tree::nothing_matches;
 use super::warned::Warned;
 use crate::access::{AccessWatch, Granted};
@@ -30,7 +31,7 @@ use crate::http::{Json, Query, Reply, batch_status, check_count, stream};
 use crate::node::ThisNode;
 use crate::scope::Scope;
 
-/// Payload bytes shown in a list of retained messages or timers.
+/// Payload bytes shown in a list of retained messages, timers or queued messages.
 pub(super) const SHOWN_BYTES: usize = 256;
 /// Limit for one page with complete payloads. The rest is on the next page.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -77,7 +78,11 @@ pub(crate) async fn retained(
         .iter()
         .map(|one| retained_view(&operator, one, query.full))
         .collect();
-    let mut page = this.page(&operator, items, next);
+    let mut page: Page<RetainedView> = this.page(&operator, items, next);
+    for one in &mut page.items {
+        // A backup needs the properties only once.
+        one.message.readable_properties.clear();
+    }
     if found.is_empty() && query.after.is_empty() && !query.full && !matches!(filter, "" | "#") {
         page.notes
             .push(nothing_matches(&operator, &this.config, &filters[0]).await);
@@ -529,23 +534,9 @@ fn outcome_response(items: Vec<Outcome>) -> OutcomeResponse {
 }
 
 pub(super) fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {
-    let bytes = message.payload.len();
-    let shown = beginning(&message.payload, if full { bytes } else { SHOWN_BYTES });
-    let (payload, encoding) = encode(shown);
-    let truncated = shown.len() < bytes;
-    let now_ms = operator.now_ms();
-    let expires = (message.expires_at_ms != 0).then_some(message.expires_at_ms);
     RetainedView {
         shard: u32::from(operator.cluster().shards().shard_of_topic(&message.topic)),
-        topic: message.topic.clone(),
-        qos: message.qos as u8,
-        bytes: bytes as u64,
-        payload,
-        encoding,
-        truncated,
-        properties: full.then(|| properties_text(message)).flatten(),
-        expires_in_s: expires.map(|at| at.saturating_sub(now_ms) / 1000),
-        publisher: message.publisher.clone(),
+        message: message_view(operator, message, (!full).then_some(SHOWN_BYTES)),
         etag: etag(tag::of_retained(message)),
         stored_at_ms: (message.retained_at_s != 0).then(|| u64::from(message.retained_at_s) * 1000),
     }
@@ -554,6 +545,7 @@ pub(super) fn retained_view(operator: &Operator, message: &Publication, full: bo
 #[cfg(test)]
 mod tests {
     use api::Encoding;
+    use broker::operator::beginning;
 
     use super::*;
 

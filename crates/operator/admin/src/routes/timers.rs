@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use api::encoding::{Encoding, encode, to_base64};
+use api::encoding::{Encoding, to_base64};
 use api::{CancelledTimers, RestoredTimer, SavedTimer, TimerIds, TimerView, TimersQuery};
 use api::{Items, LIMIT_MAX, Page, RestoreResult, SessionsQuery, limit_of};
 use axum::Extension;
-use broker::operator::{Operator, beginning};
+use broker::operator::Operator;
 use bytes::Bytes;
 use cluster::proto::{Publication, Timer, TimerQuery};
 use cluster::{ShardId, ShardUnavailable};
@@ -14,6 +14,7 @@ use hex::FromHex;
 use prost::Message;
 use tracing::info;
 
+use super::message_view::message_view;
 use super::messages::{SHOWN_BYTES, check_filter};
 use super::saved::{Lines, decode_author, decode_content, properties_text};
 use super::sessions::result_of;
@@ -39,15 +40,17 @@ pub(crate) async fn timers(
     }
     check_filter(&query.filter)?;
     let (_, after) = parse_position(&query.after, 1)?;
+    let id = query.id.as_deref().map(parse_id).transpose()?;
+    let shown_bytes = id.is_none().then_some(SHOWN_BYTES);
     let mut query = TimerQuery {
         after,
         limit: limit_of(query.limit) as u64,
         filter: query.filter,
-        by_id: false,
+        by_id: id.is_some(),
         publisher: query.client,
         user: query.user,
         tenant: scope.tenant_name(),
-        ids: Vec::new(),
+        ids: Vec::from_iter(id),
     };
     let began = Instant::now();
     let mut shards = usize::MAX;
@@ -60,7 +63,9 @@ pub(crate) async fn timers(
         }
     };
     let messages = page.timers.into_iter().filter_map(|timer| timer.publication);
-    let items = messages.map(|message| view_of(&operator, message)).collect();
+    let items = messages
+        .map(|message| view_of(&operator, &message, shown_bytes))
+        .collect();
     let next = page.next.map(|place| format_position(0, &place));
     if shards == 0 {
         return Err(unavailable(ShardUnavailable(ShardId(0))));
@@ -194,22 +199,15 @@ fn parse_id(id: &str) -> Result<Bytes, AdminError> {
     Ok(Bytes::copy_from_slice(&<[u8; 16]>::from_hex(id).map_err(wrong)?))
 }
 
-fn view_of(operator: &Operator, message: Publication) -> TimerView {
-    let timer = message.timer.unwrap_or_default();
-    let (payload, encoding) = encode(beginning(&message.payload, SHOWN_BYTES));
+fn view_of(operator: &Operator, message: &Publication, shown_bytes: Option<usize>) -> TimerView {
+    let timer = message.timer.clone().unwrap_or_default();
     TimerView {
         id: hex::encode(&timer.id),
-        topic: message.topic,
+        message: message_view(operator, message, shown_bytes),
         key: timer.key,
         due_at_ms: operator.due_at(timer.due_ms),
         due_in_s: timer.due_ms.saturating_sub(operator.now_ms()).div_ceil(1000),
-        qos: message.qos as u8,
         retain: timer.retain,
-        bytes: message.payload.len() as u64,
-        payload,
-        encoding,
-        truncated: message.payload.len() > SHOWN_BYTES,
-        publisher: message.publisher,
     }
 }
 

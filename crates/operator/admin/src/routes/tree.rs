@@ -96,7 +96,7 @@ fn view(operator: &Operator, entry: LevelEntry) -> TreeEntry {
     let message = entry.message.map(|message| {
         let topic = entry.topic.clone();
         let mut view = retained_view(operator, &Publication { topic, ..message }, false);
-        view.bytes = entry.payload_bytes;
+        view.message.bytes = entry.payload_bytes;
         view
     });
     TreeEntry {

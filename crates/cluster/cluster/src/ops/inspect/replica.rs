@@ -236,17 +236,18 @@ async fn session(ops: &Ops, slot: &Slot, of: &SessionOf) -> Option<Inspected> {
     let is_forgotten = away_ms > FORGOTTEN_AFTER_MS && ops.shards.pending_downtime(&replica).is_none();
     let found = replica.machine.read(|state| {
         let view = state.session(&of.client)?;
-        let (queue, _) = state.queue_from(&of.client, 0, clamp_items(of.queue_max), usize::MAX);
+        let (queue, _) = state.queue_from(&of.client, of.queue_from, clamp_items(of.queue_max), usize::MAX);
         let will = state.will_facts(&of.client);
         Some((view, state.subscriptions(&of.client), queue, will))
     });
     let Some((view, subscriptions, queue, will)) = found else {
         return Some(Inspected::default());
     };
+    let with_messages = of.with_messages;
     let queue = if queue.is_empty() {
         Vec::new()
     } else {
-        simulation_env::blocking(move || replica.machine.describe_queue(&queue, &*observer))
+        simulation_env::blocking(move || replica.machine.describe_queue(&queue, with_messages, &*observer))
             .await
             .unwrap_or_default()
     };

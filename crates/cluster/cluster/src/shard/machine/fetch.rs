@@ -14,7 +14,7 @@ use super::Shard;
 use super::bodies::DecodedEntry;
 use crate::base::{Fetch, Observer, OutboxKind, OutboxMessage, ProposeError, Queued, simulation_env};
 
-/// Payload bytes that are read to describe a queue. Later messages lack their topic and size.
+/// Bytes of messages that are read to describe a queue. Later messages lack their topic and size.
 const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 /// An outbox returns no further messages beyond this size.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
@@ -76,7 +76,12 @@ impl Shard {
 
     /// Describes queued messages for an operator. May read from disk. A message that cannot be read
     /// is listed without its topic and size.
-    pub(crate) fn describe_queue(&self, items: &[QueueItem], observer: &dyn Observer) -> Vec<QueuedFacts> {
+    pub(crate) fn describe_queue(
+        &self,
+        items: &[QueueItem],
+        with_messages: bool,
+        observer: &dyn Observer,
+    ) -> Vec<QueuedFacts> {
         let mut entry = DecodedEntry::default();
         let mut bytes = 0;
         let describe = |item: &QueueItem| {
@@ -87,17 +92,17 @@ impl Shard {
             };
             let tracked = body.as_ref().filter(|_| item.is_tracked);
             let receipt_id = tracked.and_then(|body| observer.receipt_id(body));
-            let (topic, size) = body.map(|body| (body.topic, body.payload.len())).unzip();
-            bytes += size.unwrap_or(0);
+            bytes += item.bytes as usize;
             QueuedFacts {
                 sequence: item.sequence,
                 qos: item.qos.into(),
                 retain: item.retain,
                 received: item.received,
                 expires_at_ms: item.expires_at_ms,
-                topic,
-                payload_bytes: size.map(|size| size as u64),
+                topic: body.as_ref().map(|body| body.topic.clone()),
+                payload_bytes: body.as_ref().map(|body| body.payload.len() as u64),
                 receipt_id,
+                message: body.filter(|_| with_messages),
             }
         };
         items.iter().map(describe).collect()

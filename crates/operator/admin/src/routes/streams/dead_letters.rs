@@ -19,6 +19,7 @@ use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, check_count};
 use crate::last_known::stream_status;
 use crate::node::{Node, ThisNode};
+use crate::routes::message_view::readable_properties;
 use crate::routes::saved::{lifetime_s, properties_text};
 use crate::scope::Scope;
 
@@ -39,6 +40,11 @@ pub(crate) async fn dead_letters(
     let operator = this.ready()?;
     let group = find_group(&operator, &scope, &query.name)?;
     let search = Search::parse(&scope, &query, operator.date().unix_ms())?;
+    if search.place.is_some() {
+        return Err(AdminError::invalid(
+            "`id` is for /api/v1/streams/dead-letters/message",
+        ));
+    }
     let start = match query.after.as_str() {
         "" => (0, 0),
         after => parse_id(&group, after).map(|(partition, offset)| (partition, offset.saturating_add(1)))?,
@@ -160,6 +166,7 @@ pub(crate) async fn dead_letter(
         payload,
         encoding,
         properties: properties_text(&message),
+        readable_properties: readable_properties(&message),
         expires_in_s: lifetime_s(&message, operator.now_ms()),
     }))
 }

@@ -2,13 +2,11 @@
 
 use std::ops::Range;
 
-use api::encoding::encode;
 use api::{Page, StoredMessage, StoredMessagesQuery, limit_of};
 use broker::auth::revoked_tokens::readable_from;
 use broker::operator::Operator;
-use broker::operator::beginning;
 use cluster::Date;
-use cluster::proto::{OffsetRecord, Publication, ReadRecords, Records, Stream};
+use cluster::proto::{ReadRecords, Records, Stream};
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
@@ -17,6 +15,7 @@ use super::{failure, find, message_of};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
 use crate::node::ThisNode;
+use crate::routes::message_view::message_view;
 use crate::scope::Scope;
 
 const SHOWN_BYTES: usize = 4096;
@@ -56,9 +55,9 @@ pub(crate) async fn stored_messages(
         let Some(newest) = readers.iter_mut().max_by_key(|reader| reader.newest_ms()) else {
             break;
         };
-        if let Some((_, message)) = newest.buffer.pop() {
-            bytes += message.bytes;
-            items.push(message);
+        if let Some((_, stored)) = newest.buffer.pop() {
+            bytes += stored.message.bytes;
+            items.push(stored);
             has_moved = true;
         } else if newest.unread.is_empty() || (has_moved && Instant::now() > deadline) {
             break;
@@ -153,6 +152,14 @@ impl<'a> BackwardReader<'a> {
         if end == u64::MAX && until_ms < operator.date().unix_ms() {
             reader.unread.end = offset_of(&reader.first_from(until_ms).await?);
         }
+        if let Some((wanted, offset)) = search.place {
+            let end = if wanted == partition {
+                offset.saturating_add(1)
+            } else {
+                0
+            };
+            reader.unread = reader.unread.start.max(offset)..reader.unread.end.min(end);
+        }
         Ok(reader)
     }
 
@@ -198,7 +205,13 @@ impl<'a> BackwardReader<'a> {
                 let (message, stored_at_ms) = message_of(self.stream, self.partition, record)?;
                 self.read_to_ms = self.read_to_ms.min(stored_at_ms);
                 if self.search.selects(&message, stored_at_ms) {
-                    let view = view(self.partition, record, message, stored_at_ms);
+                    let shown_bytes = self.search.place.is_none().then_some(SHOWN_BYTES);
+                    let view = StoredMessage {
+                        id: format!("{}-{}", self.partition, record.offset),
+                        stored_at_ms,
+                        message: message_view(self.operator, &message, shown_bytes),
+                        is_finished: record.is_finished,
+                    };
                     self.buffer.push((record.offset, view));
                 }
                 count += 1;
@@ -242,25 +255,5 @@ impl<'a> BackwardReader<'a> {
         let streams = self.operator.cluster().streams();
         let found = streams.read(self.stream, self.partition, read).await;
         found.map_err(|error| failure(&self.stream.name, &error))
-    }
-}
-
-fn view(partition: usize, record: &OffsetRecord, message: Publication, stored_at_ms: u64) -> StoredMessage {
-    let truncated = message.payload.len() > SHOWN_BYTES;
-    let (payload, encoding) = encode(if truncated {
-        beginning(&message.payload, SHOWN_BYTES)
-    } else {
-        &message.payload
-    });
-    StoredMessage {
-        id: format!("{partition}-{}", record.offset),
-        stored_at_ms,
-        bytes: message.payload.len() as u64,
-        topic: message.topic,
-        publisher: message.publisher,
-        payload,
-        encoding,
-        truncated,
-        is_finished: record.is_finished,
     }
 }

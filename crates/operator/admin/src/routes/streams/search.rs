@@ -27,6 +27,8 @@ pub(super) struct Search {
     publisher: Option<String>,
     /// Dates in milliseconds since the Unix epoch.
     pub(super) stored_ms: Range<u64>,
+    /// The partition and offset of the only message that is wanted.
+    pub(super) place: Option<(usize, u64)>,
 }
 
 impl Search {
@@ -36,6 +38,7 @@ impl Search {
             topic: None,
             publisher,
             stored_ms: 0..u64::MAX,
+            place: None,
         }
     }
 
@@ -49,6 +52,12 @@ impl Search {
         if !query.topic.is_empty() {
             let filter = TopicFilter::parse(query.topic.as_str().into());
             search.topic = Some(filter.map_err(AdminError::invalid)?);
+        }
+        if let Some(id) = &query.id {
+            let (partition, offset) = id.split_once('-').unwrap_or_default();
+            let place = partition.parse().ok().zip(offset.parse().ok());
+            search.place =
+                Some(place.ok_or_else(|| AdminError::invalid("write `id` as the list does: 2-17"))?);
         }
         if let Some(since) = &query.since {
             search.stored_ms.start = parse_time(since, wall_ms).map_err(AdminError::Invalid)?;
