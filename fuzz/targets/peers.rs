@@ -71,15 +71,8 @@ fn shard(mut bytes: &[u8]) {
 fn meta(mut bytes: &[u8]) {
     let mut state = MetaState::new();
     let mut effects = Vec::new();
-    for index in 1.. {
-        let Ok(command) = MetaCommand::decode_length_delimited(&mut bytes) else {
-            break;
-        };
-        let context = ApplyContext {
-            index,
-            ..ApplyContext::default()
-        };
-        state.apply(&context, command, &mut effects);
+    while let Ok(command) = MetaCommand::decode_length_delimited(&mut bytes) {
+        state.apply(command, &mut effects);
         if let Err(rule) = state.check() {
             panic!("{rule}");
         }

@@ -374,8 +374,8 @@ impl Replicas {
             let command = MetaCommand {
                 command: Some(command),
             };
-            let context = self.log(&command);
-            let response = self.meta.apply(&context, command, &mut Vec::new());
+            self.log(&command);
+            let response = self.meta.apply(command, &mut Vec::new());
             assert!(response.accepted, "{}", response.reason);
         }
     }

@@ -6,7 +6,7 @@ use cluster_proto::{
     meta_command::Command,
 };
 use cluster_state::meta::{STREAMS_MAX, declaration_problems};
-use cluster_state::{ApplyContext, MetaState, tag};
+use cluster_state::{MetaState, tag};
 
 use crate::common::meta::Meta;
 use crate::settings::{declare, tenants_from};
@@ -14,16 +14,8 @@ use crate::settings::{declare, tenants_from};
 const GROUP: &str = "$share/g/a/#";
 
 fn apply(state: &mut MetaState, command: Command) -> bool {
-    let context = ApplyContext::default();
-    state
-        .apply(
-            &context,
-            MetaCommand {
-                command: Some(command),
-            },
-            &mut Vec::new(),
-        )
-        .accepted
+    let command = Some(command);
+    state.apply(MetaCommand { command }, &mut Vec::new()).accepted
 }
 
 fn founded() -> MetaState {

@@ -34,7 +34,6 @@ pub use routes::{Destination, Destinations, RouteTarget, RouteTotals};
 pub use settings::SettingDifference;
 pub use streams::{Catalog, NO_SUCH_STREAM, STREAMS_MAX};
 
-use crate::ApplyContext;
 use crate::access::AccessState;
 use crate::restored_lines::RestoredLines;
 use routes::Routes;
@@ -114,12 +113,7 @@ impl MetaState {
     }
 
     /// Applies one committed command.
-    pub fn apply(
-        &mut self,
-        _context: &ApplyContext,
-        command: MetaCommand,
-        effects: &mut Vec<MetaEffect>,
-    ) -> MetaResponse {
+    pub fn apply(&mut self, command: MetaCommand, effects: &mut Vec<MetaEffect>) -> MetaResponse {
         let generation = self.routes.generation();
         let result = match command.command {
             Some(Command::Found(found)) => self.found(found),

@@ -120,7 +120,7 @@ pub struct ApplyContext {
     /// The shard.
     pub shard: u16,
     /// The protocol that the leader has stamped on the entry, which selects the rules for its
-    /// commands. It is 0 in entries from before protocol 10, and in the meta group.
+    /// commands. It is 0 in entries from before protocol 10.
     pub protocol: u32,
 }
 

@@ -8,7 +8,7 @@ use cluster_proto::{
     RouteChange, ShareMember, route_change::Destination as To,
 };
 use cluster_state::meta::Destination;
-use cluster_state::{ApplyContext, MetaEffect, MetaState};
+use cluster_state::{MetaEffect, MetaState};
 
 /// Most records of the cluster, its members and its shards. They do not count towards the limit of
 /// a checkpoint part.
@@ -40,16 +40,12 @@ impl Meta {
     /// Whether the command was accepted.
     pub(crate) fn apply(&mut self, command: Command) -> bool {
         self.index += 1;
-        let context = ApplyContext {
-            index: self.index,
-            ..ApplyContext::default()
-        };
         self.effects.clear();
         let before = self.state.digest();
         let command = MetaCommand {
             command: Some(command),
         };
-        let response = self.state.apply(&context, command, &mut self.effects);
+        let response = self.state.apply(command, &mut self.effects);
         self.state
             .check()
             .unwrap_or_else(|rule| panic!("after command {}: {rule}", self.index));

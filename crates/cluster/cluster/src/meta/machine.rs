@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use cluster_proto::raft as proto;
 use cluster_proto::{Incarnation, LogIndex, MetaCommand, NodeId, ShardId, ShareMember, meta_command};
-use cluster_state::{ApplyContext, Changes, MetaEffect, MetaState, protocol};
+use cluster_state::{Changes, MetaEffect, MetaState, protocol};
 use hash_maps::HashMap;
 use mqtt_topic::FilterChanges;
 use parking_lot::{Mutex, RwLock};
@@ -355,11 +355,7 @@ impl Machine for Meta {
                     ));
                 }
                 may_move_holders = !matches!(command.command, Some(meta_command::Command::ChangeRoutes(_)));
-                let context = ApplyContext {
-                    index,
-                    ..ApplyContext::default()
-                };
-                Some(memory.state.apply(&context, command, &mut effects))
+                Some(memory.state.apply(command, &mut effects))
             }
         };
         entry.note(&mut memory.applied);

@@ -23,8 +23,8 @@ use cluster_proto::{
     ChangeRoutes, ChangeStream, DeleteStream, Member, MetaCommand, OpenGroup, Recover, RouteChange, ShardId,
     ShareMember, VolumeRecord,
 };
+use cluster_state::MetaState;
 use cluster_state::meta::RouteTarget;
-use cluster_state::{ApplyContext, MetaState};
 use prost::Message;
 use storage::{
     DataDir, Files, Flushed, GroupId, Identity, LogOptions, Note, RaftLog, SegmentDir, SharedKv, StateStore,
@@ -401,7 +401,6 @@ fn read_meta(log: &RaftLog, kv: &SharedKv) -> Result<(MetaState, Vec<u64>), Reco
         .and_then(|stored| stored.membership)
         .unwrap_or_default();
     for entry in log.group(META_GROUP)?.entries(first..u64::MAX)? {
-        let index = entry.log_id.map_or(0, |id| id.index);
         let bytes = match entry.payload {
             Some(entry::Payload::Normal(bytes)) => bytes,
             Some(entry::Payload::Membership(later)) => {
@@ -411,11 +410,7 @@ fn read_meta(log: &RaftLog, kv: &SharedKv) -> Result<(MetaState, Vec<u64>), Reco
             _ => continue,
         };
         let command = MetaCommand::decode(bytes).map_err(std::io::Error::other)?;
-        let context = ApplyContext {
-            index,
-            ..ApplyContext::default()
-        };
-        state.apply(&context, command, &mut Vec::new());
+        state.apply(command, &mut Vec::new());
     }
     Ok((state, membership.configs.pop().unwrap_or_default().ids))
 }
@@ -435,15 +430,9 @@ mod tests {
     #[test]
     fn an_older_shard_can_still_change_its_members_of_shared_subscriptions() {
         let mut state = MetaState::default();
-        let mut context = ApplyContext::default();
-        let mut apply = |state: &mut MetaState, command| {
-            context.index += 1;
+        let apply = |state: &mut MetaState, command| {
             let command = Some(command);
-            assert!(
-                state
-                    .apply(&context, MetaCommand { command }, &mut Vec::new())
-                    .accepted
-            );
+            assert!(state.apply(MetaCommand { command }, &mut Vec::new()).accepted);
         };
         let found = cluster_proto::Found {
             cluster_id: "old".into(),

@@ -8,7 +8,7 @@ use access::rules::Permissions;
 use access::{ClientIds, Principal};
 use cluster_proto::meta_command::Command;
 use cluster_proto::{BanKind, MetaCommand, RulesChange, UserChange};
-use cluster_state::{ApplyContext, MetaState};
+use cluster_state::MetaState;
 use mqtt_topic::{TopicFilter, TopicName};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
@@ -165,13 +165,8 @@ impl World {
     /// Applies a command without `keeps_longer_bans`, so that only the review keeps longer bans.
     fn apply(&mut self, mut change: ChangeAccess) {
         (change.request, change.keeps_longer_bans) = (self.random.random(), false);
-        let context = ApplyContext {
-            index: 1,
-            ..ApplyContext::default()
-        };
         let command = Some(Command::ChangeAccess(change));
-        self.state
-            .apply(&context, MetaCommand { command }, &mut Vec::new());
+        self.state.apply(MetaCommand { command }, &mut Vec::new());
     }
 
     /// The credentials with which a client gets a user name.
