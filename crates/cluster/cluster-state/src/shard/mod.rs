@@ -2,7 +2,7 @@
 //! messages, timers, and partitions of streams. A shard is a Raft group that holds the client ids
 //! and topics that hash to it.
 //!
-//! For each log entry, the caller runs `begin_entry`, `apply` for each command, and `end_entry`.
+//! The caller passes each log entry to `apply_entry`.
 //! The state has no bodies of queued messages. Effects tell the caller which bodies to store, and
 //! when to delete them.
 
@@ -65,7 +65,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use cluster_proto::{
-    QueueRoom, ShardCommand, ShardResponse, Totals, rejected::Reason, shard_command::Command,
+    QueueRoom, ShardCommand, ShardEntry, ShardResponse, Totals, rejected::Reason, shard_command::Command,
     shard_response::Response,
 };
 use mqtt_topic::FilterTree;
@@ -193,6 +193,40 @@ impl ShardState {
     /// An empty shard.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Applies a committed entry of a shard's log. Returns the answers to its commands, or `None` if
+    /// the entry follows a gap.
+    pub fn apply_entry(
+        &mut self,
+        shard: u16,
+        index: u64,
+        entry: ShardEntry,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Vec<ShardResponse>> {
+        if let Some(room) = entry.queue_room {
+            self.set_queue_room(room);
+        }
+        if let Some(downtime) = entry.downtime {
+            self.credit_downtime(downtime);
+        }
+        if self.begin_entry(entry.origin.as_ref()) == EntryKind::Gap {
+            return None;
+        }
+        let mut context = ApplyContext {
+            index,
+            command: 0,
+            now_ms: entry.now_ms,
+            shard,
+            protocol: entry.protocol,
+        };
+        let mut responses = Vec::with_capacity(entry.commands.len());
+        for command in entry.commands {
+            responses.push(self.apply(&context, command, effects));
+            context.command += 1;
+        }
+        self.end_entry(&context, effects);
+        Some(responses)
     }
 
     /// Applies one committed command. `begin_entry` must have been called for its entry. A command

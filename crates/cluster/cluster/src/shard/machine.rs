@@ -37,7 +37,7 @@ use cluster_proto::raft as proto;
 use cluster_proto::{
     Epoch, Incarnation, LogIndex, NodeId, Publication, ShardCommand, ShardEntry, ShardId, shard_command,
 };
-use cluster_state::{ApplyContext, Effect, EndReason, EntryKind, OutboxMarks, ShardState, StreamDrop};
+use cluster_state::{Effect, EndReason, OutboxMarks, ShardState, StreamDrop};
 use futures_util::future::BoxFuture;
 use hash_maps::{HashMap, HashSet};
 use memory::SESSION_READ_BYTES;
@@ -554,51 +554,26 @@ impl Shard {
         let index = entry.log_id.index;
         let mut effects = Vec::new();
         let is_alone = self.node.remote_owners.is_alone();
-        let mut responses = Vec::with_capacity(decoded.commands.len());
         let mut memory = self.memory.lock();
-        let decoded = self.inject_faults(&memory.state, decoded);
+        let mut decoded = self.inject_faults(&memory.state, decoded);
         let mut readers = if is_alone {
             Readers::All
         } else {
             readers::of_commands(&decoded)
         };
         let counts = readers::quota_counts(&memory.state.totals());
-        let ShardEntry {
-            now_ms,
-            commands,
-            origin,
-            downtime,
-            protocol,
-            queue_room,
-        } = decoded;
-        if let Some(room) = queue_room {
-            memory.state.set_queue_room(room);
+        let mut size = EntrySize::new(bytes, &decoded.commands);
+        for command in &mut decoded.commands {
+            detach_from_entry(&self.node.bodies, command, bytes);
         }
-        if let Some(downtime) = downtime {
-            memory.state.credit_downtime(downtime);
-        }
-        if memory.state.begin_entry(origin.as_ref()) == EntryKind::Gap {
+        let Some(responses) = memory.state.apply_entry(self.id.0, index, decoded, &mut effects) else {
             self.note_applied(entry, &mut memory);
             return Responses {
                 index,
                 is_gap: true,
                 ..Responses::default()
             };
-        }
-        let mut context = ApplyContext {
-            index,
-            command: 0,
-            now_ms,
-            shard: self.id.0,
-            protocol,
         };
-        let mut size = EntrySize::new(bytes, &commands);
-        for mut command in commands {
-            detach_from_entry(&self.node.bodies, &mut command, bytes);
-            responses.push(memory.state.apply(&context, command, &mut effects));
-            context.command += 1;
-        }
-        memory.state.end_entry(&context, &mut effects);
         fault!(self.node.faults, corrupts_shards => memory.state.break_invariant());
         size.add_results(&responses, &effects);
         self.note_unwritten(size);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cluster_proto::raft::{self as proto, entry::Payload};
 use cluster_proto::shard_command::Command;
 use cluster_proto::{Publication, ShardEntry, ShardId};
-use cluster_state::{ApplyContext, EntryKind, MessageId, ShardState};
+use cluster_state::{MessageId, ShardState};
 use prost::Message;
 use storage::{GroupLog, SegmentDir, Segments, SharedKv, StateStore};
 
@@ -65,28 +65,16 @@ impl StoppedShard {
 
     fn replay(&mut self, id: ShardId, index: u64, entry: Bytes, is_after_checkpoint: bool) -> io::Result<()> {
         let entry = ShardEntry::decode(entry)?;
-        if is_after_checkpoint && let Some(room) = entry.queue_room {
-            self.state.set_queue_room(room);
-        }
-        let applies = is_after_checkpoint && self.state.begin_entry(entry.origin.as_ref()) != EntryKind::Gap;
-        let mut context = ApplyContext {
-            index,
-            command: 0,
-            now_ms: entry.now_ms,
-            shard: id.0,
-            protocol: entry.protocol,
-        };
-        for command in entry.commands {
-            if let Some(Command::SetTimer(set)) = &command.command
+        for (command, logged) in (0..).zip(&entry.commands) {
+            if let Some(Command::SetTimer(set)) = &logged.command
                 && let Some(message) = &set.publication
             {
                 self.logged_topics
-                    .insert(context.message(), message.topic.clone());
+                    .insert(MessageId { index, command }, message.topic.clone());
             }
-            if applies {
-                self.state.apply(&context, command, &mut Vec::new());
-            }
-            context.command += 1;
+        }
+        if is_after_checkpoint {
+            self.state.apply_entry(id.0, index, entry, &mut Vec::new());
         }
         Ok(())
     }
