@@ -4,10 +4,10 @@
 //! A *tracked* delivery causes one receipt, an event that reports its outcome. At QoS 2 the PUBREC
 //! causes the receipt and ends the tracking, so that the PUBCOMP causes no second one.
 
-use cluster_proto::{Acknowledge, ReceiptKind, Receive, ShardResponse, Tracking};
+use cluster_proto::{Acknowledge, ReceiptKind, Receive, Tracking};
 
 use super::session::SessionId;
-use super::{ApplyContext, Effect, ShardState, answer};
+use super::{ApplyContext, Effect, Outcome, ShardState, answer};
 use crate::protocol;
 
 impl ShardState {
@@ -18,11 +18,8 @@ impl ShardState {
         context: &ApplyContext,
         command: &Acknowledge,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let id = match self.last_owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
+    ) -> Outcome {
+        let id = self.last_owned(&command.client, command.epoch)?;
         if let Some(holds_denied) = command.holds_denied {
             self.note_denied(context, id, holds_denied);
         }
@@ -50,7 +47,7 @@ impl ShardState {
                 self.finish(context, id, sequence, delivery.message(), outcome, effects);
             }
         }
-        answer::done()
+        Ok(answer::done())
     }
 
     /// Records whether the connection holds back messages that the access rules deny.
@@ -70,11 +67,8 @@ impl ShardState {
         context: &ApplyContext,
         command: &Receive,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let id = match self.last_owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
+    ) -> Outcome {
+        let id = self.last_owned(&command.client, command.epoch)?;
         for &sequence in &command.sequences {
             let Some((_, session)) = self.sessions.get_mut(id) else {
                 break;
@@ -91,6 +85,6 @@ impl ShardState {
             }
         }
         self.sessions.queue_changed(id);
-        answer::done()
+        Ok(answer::done())
     }
 }

@@ -23,13 +23,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use cluster_proto::{
-    Announce, AnnouncedRecord, ShardResponse, Unannounce, Unannounced, shard_response::Response,
+    Announce, AnnouncedRecord, ShardResponse, Unannounce, Unannounced, rejected::Reason,
+    shard_response::Response,
 };
 use mqtt_topic::SubscriptionFilter;
 use prost::Message;
 
 use super::subscribe::Subscribers;
-use super::{ApplyContext, ShardState, answer, record, subscribe};
+use super::{ApplyContext, Outcome, ShardState, answer, record, subscribe};
 use crate::encoding::{Changes, named};
 
 #[derive(Default, Debug)]
@@ -150,13 +151,13 @@ impl ShardState {
     /// Marks filters as announced. The command is ignored if the shard withdrew any filter, even an
     /// unrelated one, at or after its version, because its routes may be gone. The shard's leader
     /// then announces them again.
-    pub(super) fn announce(&mut self, command: &Announce) -> ShardResponse {
+    pub(super) fn announce(&mut self, command: &Announce) -> Outcome {
         let filters = &command.filters;
         if !filters.iter().all(|filter| is_plain(filter)) {
-            return answer::malformed();
+            return Err(Reason::Malformed);
         }
         if command.version <= self.announcements.withdrawn_at {
-            return answer::done();
+            return Ok(answer::done());
         }
         for filter in filters {
             if !self.announcements.announced.contains(filter.as_str()) {
@@ -166,7 +167,7 @@ impl ShardState {
                 self.announcements.changed.insert(filter);
             }
         }
-        answer::done()
+        Ok(answer::done())
     }
 
     /// Withdraws filters, announced or not. A filter that is not announced may still have a route,

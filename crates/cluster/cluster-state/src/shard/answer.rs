@@ -2,6 +2,9 @@
 
 use cluster_proto::{Appended, Done, Rejected, ShardResponse, rejected::Reason, shard_response::Response};
 
+/// The answer to a command, or the reason for its rejection.
+pub(super) type Outcome = Result<ShardResponse, Reason>;
+
 pub(super) fn of(response: Response) -> ShardResponse {
     ShardResponse {
         response: Some(response),
@@ -47,8 +50,4 @@ pub(super) fn rejected(reason: Reason) -> ShardResponse {
     of(Response::Rejected(Rejected {
         reason: reason.into(),
     }))
-}
-
-pub(super) fn malformed() -> ShardResponse {
-    rejected(Reason::Malformed)
 }

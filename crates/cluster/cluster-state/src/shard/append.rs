@@ -22,7 +22,7 @@ use super::queue::DeliveryOptions;
 use super::session::{Options, SessionId, StoredSession};
 use super::sources::SourceCommand;
 use super::tick::sweep_after;
-use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer, record};
+use super::{ApplyContext, DropReason, Effect, MessageId, Outcome, ShardState, answer, record};
 use crate::protocol;
 
 /// The most deliveries that make room for one message. A limit that is far below a queue's length is
@@ -42,10 +42,12 @@ impl ShardState {
         context: &ApplyContext,
         mut command: Append,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let Some(publication) = command.publication.take().filter(record::is_storable) else {
-            return answer::malformed();
-        };
+    ) -> Outcome {
+        let publication = command
+            .publication
+            .take()
+            .filter(record::is_storable)
+            .ok_or(Reason::Malformed)?;
         let all = command.only_client.is_empty();
         let source_command = match command.source_floor {
             Some(floor) if all => SourceCommand::AppendFrom(floor),
@@ -57,7 +59,7 @@ impl ShardState {
             .sources
             .has(command.source_shard, command.source_number, source_command)
         {
-            return answer::appended(0, 0);
+            return Ok(answer::appended(0, 0));
         }
         let mut matches = std::mem::take(&mut self.matches);
         matches.clear();
@@ -67,7 +69,7 @@ impl ShardState {
             matches.push(chosen);
         } else {
             self.matches = matches;
-            return answer::rejected(Reason::NoSession);
+            return Err(Reason::NoSession);
         }
         self.sources.note(
             command.source_shard,
@@ -87,7 +89,7 @@ impl ShardState {
             self.append_to(context, command, publication, &matches, effects)
         };
         self.matches = matches;
-        response
+        Ok(response)
     }
 
     /// Queues a message for the matching sessions that have room, or returns it.

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use cluster_proto::{Assignment, ShardResponse, shard_response::Response};
+use cluster_proto::{Assignment, rejected::Reason, shard_response::Response};
 
-use super::{ShardState, answer};
+use super::{Outcome, ShardState, answer};
 
 /// Assignments by outbox number and shared subscription.
 #[derive(Default, Debug)]
@@ -37,12 +37,12 @@ fn key(assignment: &Assignment) -> (u64, String) {
 
 impl ShardState {
     /// Records new assignments. The answer lists the earlier ones that overrule a requested one.
-    pub(super) fn assign(&mut self, requested: Vec<Assignment>) -> ShardResponse {
+    pub(super) fn assign(&mut self, requested: Vec<Assignment>) -> Outcome {
         let mut assignments = Vec::new();
         for assignment in requested {
             // A former leader must not send messages that the next one has delivered.
             if !self.outbox.contains(assignment.number) {
-                return answer::malformed();
+                return Err(Reason::Malformed);
             }
             let first = self.assignments.0.entry(key(&assignment));
             let first = first.or_insert_with(|| assignment.clone());
@@ -50,6 +50,8 @@ impl ShardState {
                 assignments.push(first.clone());
             }
         }
-        answer::of(Response::Assigned(cluster_proto::Assignments { assignments }))
+        Ok(answer::of(Response::Assigned(cluster_proto::Assignments {
+            assignments,
+        })))
     }
 }

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use cluster_proto::{
-    Ending, Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, ShardResponse,
-    StreamPosition, Subscription, Tracking, Will, rejected::Reason, shard_response::Response,
+    Ending, Owner, Publication, ReceiptKind, RestoreLimits, RestoreMessage, RestoreSession, StreamPosition,
+    Subscription, Tracking, Will, rejected::Reason, shard_response::Response,
 };
 
 use super::answer::appended;
@@ -23,7 +23,8 @@ use super::queue::{DeliveryOptions, Queue};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::subscribe::{ParsedSubscription, parse_subscriptions};
 use super::{
-    ApplyContext, DropReason, Effect, EndReason, MessageId, QueueItem, ShardState, answer, once, record,
+    ApplyContext, DropReason, Effect, EndReason, MessageId, Outcome, QueueItem, ShardState, answer, once,
+    record,
 };
 use crate::protocol::HARMLESS_RESTORES;
 
@@ -152,7 +153,7 @@ impl ShardState {
         context: &ApplyContext,
         command: RestoreSession,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         let RestoreSession {
             backup,
             client,
@@ -161,28 +162,26 @@ impl ShardState {
             ..
         } = &command;
         if !is_valid(&command) {
-            return answer::malformed();
+            return Err(Reason::Malformed);
         }
-        let Some(subscriptions) = parse_subscriptions(&command.subscriptions) else {
-            return answer::malformed();
-        };
+        let subscriptions = parse_subscriptions(&command.subscriptions).ok_or(Reason::Malformed)?;
         if let Some(id) = self.sessions.find(client) {
             if self.is_of_backup(id, *backup) {
-                return self.subscribed(context, id, &subscriptions, vec![true]);
+                return Ok(self.subscribed(context, id, &subscriptions, vec![true]));
             }
             if self.may_merge(context, id, &command) {
                 return self.merge_session(context, id, command, subscriptions, effects);
             }
             let expired = self.sessions.get(id);
             if command.is_dormant || expired.is_some_and(|session| session.is_alive(context.now_ms)) {
-                return answer::rejected(Reason::SessionExists);
+                return Err(Reason::SessionExists);
             }
             self.cut_grace_short(id);
             if self
                 .end_in_parts(context, id, EndReason::Expired, 0, effects)
                 .is_err()
             {
-                return answer::of(Response::Ending(Ending::default()));
+                return Ok(answer::of(Response::Ending(Ending::default())));
             }
         }
         self.last_epoch += 1;
@@ -221,7 +220,7 @@ impl ShardState {
         if let Some(will) = command.will {
             self.restore_will(id, *will);
         }
-        self.subscribed(context, id, &subscriptions, vec![false])
+        Ok(self.subscribed(context, id, &subscriptions, vec![false]))
     }
 
     pub(super) fn add_saved_subscriptions(
@@ -257,30 +256,31 @@ impl ShardState {
         context: &ApplyContext,
         mut command: RestoreMessage,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         let publication = command.publication.take().filter(record::is_storable);
         if publication.is_some() != command.digest.is_empty() || !matches!(command.qos, 1 | 2) {
-            return answer::malformed();
+            return Err(Reason::Malformed);
         }
         let found = self.sessions.find(&command.client);
         let has_queue = |id: &SessionId| self.sessions.get(*id).is_some_and(|one| !one.is_only_will());
         let takes_it =
             |id: &SessionId| self.is_of_backup(*id, command.backup) || self.takes_late(*id, &command);
-        let Some(id) = found.filter(has_queue).filter(takes_it) else {
-            return answer::rejected(Reason::NoSession);
-        };
+        let id = found
+            .filter(has_queue)
+            .filter(takes_it)
+            .ok_or(Reason::NoSession)?;
         let known = self.messages.digests.find(&command.digest);
         let (size, expires_at_ms) = match (&publication, known.and_then(|known| self.messages.get(known))) {
             (Some(publication), _) => (size_of(publication), publication.expires_at_ms),
             (None, Some(stored)) => (stored.size, stored.expires_at_ms),
-            (None, None) => return answer::rejected(Reason::NoBody),
+            (None, None) => return Err(Reason::NoBody),
         };
         let is_late = !self.is_of_backup(id, command.backup);
         let is_queued = !is_late && self.has_delivery(id, command.sequence);
         match command.limits {
             // The client has the message, and its present session awaits no PUBREL.
-            _ if is_late && command.received => return appended(0, 0),
-            Some(_) if is_queued => return appended(0, 0),
+            _ if is_late && command.received => return Ok(appended(0, 0)),
+            Some(_) if is_queued => return Ok(appended(0, 0)),
             Some(limits) if !is_late => self.set_restore_limits(id, limits),
             _ => {}
         }
@@ -303,12 +303,10 @@ impl ShardState {
         mut command: RestoreMessage,
         saved: SavedDelivery,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         let keeps_gaps = self.keeps_messages() && !saved.is_late;
         let missed = if keeps_gaps { command.missed } else { 0 };
-        let Some((client, session)) = self.sessions.get_mut(id) else {
-            return answer::rejected(Reason::NoSession);
-        };
+        let (client, session) = self.sessions.get_mut(id).ok_or(Reason::NoSession)?;
         // After its PUBREC, only the PUBREL is left to send, so the expiry of the message no longer
         // matters.
         let is_expired = is_past(saved.expires_at_ms, context.now_ms) && !command.received;
@@ -334,13 +332,13 @@ impl ShardState {
             }
             let dropped = u32::from(!is_expired);
             self.count_dropped(id, DropReason::QueueFull, dropped.into(), effects);
-            return appended(0, dropped);
+            return Ok(appended(0, dropped));
         }
         if saved.is_late {
             command.sequence = session.queue.reserve_sequence();
         }
         if !insert_restored(&mut session.queue, &command, saved.message, saved.size, missed) {
-            return appended(0, 0);
+            return Ok(appended(0, 0));
         }
         if session.connected {
             effects.push(session.queue_grew(client));
@@ -357,7 +355,7 @@ impl ShardState {
         if !is_expired {
             self.report_if_away(context, id, command.sequence, effects);
         }
-        appended(1, 0)
+        Ok(appended(1, 0))
     }
 
     fn has_delivery(&self, id: SessionId, sequence: u64) -> bool {

@@ -24,7 +24,7 @@ use super::messages::MessageId;
 use super::outbox::OutboxBody;
 use super::presence::{Departure, arrival};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
-use super::{ApplyContext, Effect, EndReason, ShardState, answer, record};
+use super::{ApplyContext, Effect, EndReason, Outcome, ShardState, answer, record};
 use crate::protocol::REUSED_NAMES;
 
 /// Stamps a will with its connection's epoch, which orders it after that connection's messages. The
@@ -44,28 +44,28 @@ impl ShardState {
         context: &ApplyContext,
         command: Connect,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         if command.client.is_empty() || command.client.len() > record::NAME_BYTES_MAX {
-            return answer::malformed();
+            return Err(Reason::Malformed);
         }
         let live = self.live_session(&command.client, context.now_ms);
         if live.is_some_and(|live| is_closed_to(live, &command)) {
-            return answer::rejected(Reason::OtherUser);
+            return Err(Reason::OtherUser);
         }
         if self.is_overtaken(context, &command) {
             let now_ms = context.now_ms;
-            return answer::of(Response::Overtaken(Overtaken { now_ms }));
+            return Ok(answer::of(Response::Overtaken(Overtaken { now_ms })));
         }
         if let Some(owner) = self.owner_to_wait_for(&command) {
-            return answer::of(Response::Owned(owner));
+            return Ok(answer::of(Response::Owned(owner)));
         }
         if command.existing_only && live.is_none() && !self.has_only_will(&command.client) {
-            return answer::rejected(Reason::NoSession);
+            return Err(Reason::NoSession);
         }
         let previous = self.report_lost_owner(&command.client, effects);
         let resumed = match self.session_to_resume(context, &command, effects) {
             Ok(resumed) => resumed,
-            Err(Unfinished) => return answer::of(Response::Ending(Ending { previous })),
+            Err(Unfinished) => return Ok(answer::of(Response::Ending(Ending { previous }))),
         };
         let session_present = resumed.is_some();
         let id = match resumed {
@@ -84,9 +84,7 @@ impl ShardState {
             epoch: self.last_epoch,
             arrived_ms: arrival_of(context, &command),
         };
-        let Some((client, session)) = self.sessions.get_mut(id) else {
-            return answer::malformed();
-        };
+        let (client, session) = self.sessions.get_mut(id).ok_or(Reason::Malformed)?;
         session.owner = owner;
         let event = arrival(context, &command);
         session.presence = event
@@ -117,7 +115,7 @@ impl ShardState {
         if let Some(event) = event {
             self.report_presence(event, effects);
         }
-        answer::of(Response::Connected(response))
+        Ok(answer::of(Response::Connected(response)))
     }
 
     pub(super) fn live_session(&self, client: &str, now_ms: u64) -> Option<&StoredSession> {
@@ -189,7 +187,7 @@ impl ShardState {
         if let Some(reason) = self.reason_to_end(context, command, id) {
             self.end_in_parts(context, id, reason, command.release_max, effects)?;
             // A will that is still there was in its grace, and its client is back.
-            self.discard_will(&command.client);
+            let _ = self.discard_will(&command.client);
             return Ok(None);
         }
         if command.records_takeover {
@@ -261,13 +259,10 @@ impl ShardState {
         context: &ApplyContext,
         command: &Disconnect,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let id = match self.owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
+    ) -> Outcome {
+        let id = self.owned(&command.client, command.epoch)?;
         let Some((_, session)) = self.sessions.get_mut(id) else {
-            return answer::done();
+            return Ok(answer::done());
         };
         // DISCONNECT cannot change an expiry of 0. [MQTT5 3.14.2.2.2]
         if let Some(expiry_s) = command.session_expiry_s
@@ -294,7 +289,7 @@ impl ShardState {
         self.connection_lost(context, id, command.sent_before, effects);
         self.report_if_away(context, id, 0, effects);
         self.hand_over_named(&command.client, &command.hand_over, effects);
-        answer::done()
+        Ok(answer::done())
     }
 
     /// Records why a session's connection ends, if it has one.
@@ -378,33 +373,29 @@ impl ShardState {
         context: &ApplyContext,
         command: &EndSession,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let Some(id) = self.sessions.find(&command.client) else {
-            return answer::rejected(Reason::NoSession);
-        };
+    ) -> Outcome {
+        let id = self.sessions.find(&command.client).ok_or(Reason::NoSession)?;
         let is_in_use = |session: &StoredSession| {
             command.only_if_offline && session.connected
                 || command.only_if_forgotten && !self.is_forgotten(session, context.now_ms)
         };
         if self.sessions.get(id).is_some_and(is_in_use) {
-            return answer::rejected(Reason::SessionExists);
+            return Err(Reason::SessionExists);
         }
         let previous = self.report_lost_owner(&command.client, effects);
         self.report_departure(context, id, DisconnectReason::Administrative.into(), effects);
         self.cut_grace_short(id);
         let reason = EndReason::Requested;
         match self.end_in_parts(context, id, reason, command.release_max, effects) {
-            Ok(()) => answer::done(),
-            Err(Unfinished) => answer::of(Response::Ending(Ending { previous })),
+            Ok(()) => Ok(answer::done()),
+            Err(Unfinished) => Ok(answer::of(Response::Ending(Ending { previous }))),
         }
     }
 
-    pub(super) fn discard_will(&mut self, client: &str) -> ShardResponse {
-        let Some(id) = self.sessions.find(client) else {
-            return answer::rejected(Reason::NoSession);
-        };
+    pub(super) fn discard_will(&mut self, client: &str) -> Outcome {
+        let id = self.sessions.find(client).ok_or(Reason::NoSession)?;
         self.take_will(id);
-        answer::done()
+        Ok(answer::done())
     }
 
     pub(super) fn node_down(

@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cluster_proto::{DigestRecord, KeepBody, ShardResponse};
+use cluster_proto::{DigestRecord, KeepBody, rejected::Reason};
 use prost::Message;
 
-use super::{ApplyContext, Effect, MessageId, ShardState, answer, record};
+use super::{ApplyContext, Effect, MessageId, Outcome, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
 
 /// A pin lasts this long after its last use, rounded up to `PIN_STEP_MS`, so that pins end
@@ -121,17 +121,18 @@ impl ShardState {
         context: &ApplyContext,
         command: KeepBody,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let publication = command.publication.filter(record::is_storable);
-        let (Ok(digest), Some(publication)) = (Digest::try_from(&command.digest[..]), publication) else {
-            return answer::malformed();
-        };
+    ) -> Outcome {
+        let publication = command
+            .publication
+            .filter(record::is_storable)
+            .ok_or(Reason::Malformed)?;
+        let digest = Digest::try_from(&command.digest[..]).map_err(|_| Reason::Malformed)?;
         if !self.has_body(&digest) {
             self.messages.insert(context.message(), publication, 0, effects);
             self.messages.digests.set_pin(digest, context.message(), 0, 0);
         }
         self.pin(&digest, context.now_ms);
-        answer::done()
+        Ok(answer::done())
     }
 
     /// Keeps the message with a digest for some more minutes.

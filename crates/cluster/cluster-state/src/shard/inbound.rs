@@ -4,11 +4,11 @@
 //! to their subscribers, and then commits `OutboxDone`, which is also applied here. One command
 //! frees the packet id and fills the outbox, so a crash neither loses nor duplicates a message.
 
-use cluster_proto::{Inbound, OutboxDone, OutboxGaps, Release, ShardResponse};
+use cluster_proto::{Inbound, OutboxDone, OutboxGaps, Release, ShardResponse, rejected::Reason};
 
 use super::outbox::{OutboxBody, OutboxItem};
 use super::session::space_of;
-use super::{ApplyContext, Effect, OutboxMarks, ShardState, TenantKey, answer, record};
+use super::{ApplyContext, Effect, OutboxMarks, Outcome, ShardState, TenantKey, answer, record};
 
 impl ShardState {
     /// Stores a message under its packet id. A repeated PUBLISH changes nothing. [MQTT-4.3.3-10]
@@ -17,51 +17,42 @@ impl ShardState {
         context: &ApplyContext,
         command: Inbound,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let id = match self.owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
-        let (Some(packet_id), Some(publication)) = (packet_id(command.packet_id), command.publication) else {
-            return answer::malformed();
-        };
+    ) -> Outcome {
+        let id = self.owned(&command.client, command.epoch)?;
+        let packet_id = packet_id(command.packet_id).ok_or(Reason::Malformed)?;
+        let publication = command.publication.ok_or(Reason::Malformed)?;
         if publication.topic.is_empty() || publication.topic.len() > record::NAME_BYTES_MAX {
-            return answer::malformed();
+            return Err(Reason::Malformed);
         }
         let Some((_, session)) = self.sessions.get_mut(id) else {
-            return answer::done();
+            return Ok(answer::done());
         };
         if session.inbound.get(&packet_id).is_some() {
-            return answer::done();
+            return Ok(answer::done());
         }
         session.inbound.insert(packet_id, context.message());
         self.sessions.queue_changed(id);
         self.messages.insert(context.message(), publication, 1, effects);
-        answer::done()
+        Ok(answer::done())
     }
 
     /// Handles a PUBREL: frees the packet id and moves the message to the outbox, so that it is
     /// published once.
-    pub(super) fn release(&mut self, command: &Release, effects: &mut Vec<Effect>) -> ShardResponse {
-        let id = match self.owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
-        let Some(packet_id) = packet_id(command.packet_id) else {
-            return answer::malformed();
-        };
+    pub(super) fn release(&mut self, command: &Release, effects: &mut Vec<Effect>) -> Outcome {
+        let id = self.owned(&command.client, command.epoch)?;
+        let packet_id = packet_id(command.packet_id).ok_or(Reason::Malformed)?;
         let Some((_, session)) = self.sessions.get_mut(id) else {
-            return answer::done();
+            return Ok(answer::done());
         };
         let Some((_, message)) = session.inbound.remove(&packet_id) else {
-            return answer::existed(vec![false]);
+            return Ok(answer::existed(vec![false]));
         };
         self.sessions.queue_changed(id);
         self.messages
             .charge(message, TenantKey::of(space_of(&command.client)));
         // The outbox takes over the session's reference to the message.
         self.put_in_outbox(OutboxBody::Message(message), &command.client, effects);
-        answer::existed(vec![true])
+        Ok(answer::existed(vec![true]))
     }
 
     /// Adds a message to the outbox. Later messages of `client` must wait for it. If `client` is

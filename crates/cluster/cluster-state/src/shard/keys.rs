@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use cluster_proto::{KeyRecord, PublishOnce, ShardResponse, rejected::Reason, shard_response::Response};
 use prost::Message;
 
-use super::{ApplyContext, Effect, OutboxBody, ShardState, TenantKey, answer, record};
+use super::{ApplyContext, Effect, OutboxBody, Outcome, ShardState, TenantKey, answer, record};
 use crate::encoding::{Changes, RestoreError, decode, fault};
 use crate::placement::hash_of;
 
@@ -126,19 +126,18 @@ impl ShardState {
         context: &ApplyContext,
         command: PublishOnce,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let (Ok(key), Some(mut new)) = (Key::try_from(&command.key[..]), command.record) else {
-            return answer::malformed();
-        };
+    ) -> Outcome {
+        let key = Key::try_from(&command.key[..]).map_err(|_| Reason::Malformed)?;
+        let mut new = command.record.ok_or(Reason::Malformed)?;
         if let Some(first) = self.keys.get(&key) {
-            return answer::of(Response::Key(first));
+            return Ok(answer::of(Response::Key(first)));
         }
         if self.keys.counts.get(&sender_of(&key)).copied().unwrap_or(0) >= command.keys_max {
-            return answer::rejected(Reason::QueueFull);
+            return Err(Reason::QueueFull);
         }
         if let Some(publication) = command.publication {
             if !record::is_storable(&publication) {
-                return answer::malformed();
+                return Err(Reason::Malformed);
             }
             let message = context.message();
             let tenant = TenantKey::of_topic(&publication.topic);
@@ -151,7 +150,7 @@ impl ShardState {
         new.until_ms = step_ms.saturating_add(EXPIRY_STEP_MS + KEPT_MS);
         self.keys.insert(key, &new);
         self.keys.changed.insert(key);
-        answer::of(Response::Key(*new))
+        Ok(answer::of(Response::Key(*new)))
     }
 
     pub(super) fn forget_keys(&mut self, tenant: &str) -> ShardResponse {

@@ -91,6 +91,7 @@ pub use timers::PendingTimer;
 pub use view::{OwnedSession, QueueItem, SessionView};
 
 use announce::Announcements;
+use answer::Outcome;
 use append::Match;
 use arrivals::Arrivals;
 use assignments::Assignments;
@@ -244,7 +245,7 @@ impl ShardState {
         self.dirty = true;
         let ShardCommand { command, fence } = command;
         let Some(command) = command else {
-            return answer::malformed();
+            return answer::rejected(Reason::Malformed);
         };
         let follows_outbox = match &command {
             Command::Connect(connect) => Some(connect.client.clone()),
@@ -263,14 +264,15 @@ impl ShardState {
                     Command::Append(append) => (append.fair_share.is_some(), append.is_returnable),
                     _ => (false, false),
                 };
-                let response = if fence.is_none_or(|fence| self.fences.accept(&fence)) {
+                let outcome = if fence.is_none_or(|fence| self.fences.accept(&fence)) {
                     match self.saved_line_of(&command) {
                         Some(line) => self.restore_once(context, &line, command, effects),
                         None => self.apply_new(context, command, effects),
                     }
                 } else {
-                    answer::rejected(Reason::Fenced)
+                    Err(Reason::Fenced)
                 };
+                let response = outcome.unwrap_or_else(answer::rejected);
                 // The publisher has to learn of a refusal.
                 let may_refuse = is_returnable || self.keeps_messages();
                 let repeats_count = repeats_count || may_refuse && answer::is_untaken(&response);
@@ -303,12 +305,7 @@ impl ShardState {
         }
     }
 
-    fn apply_new(
-        &mut self,
-        context: &ApplyContext,
-        command: Command,
-        effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    fn apply_new(&mut self, context: &ApplyContext, command: Command, effects: &mut Vec<Effect>) -> Outcome {
         match command {
             Command::Connect(connect) => self.connect(context, connect, effects),
             Command::Disconnect(disconnect) => self.disconnect(context, &disconnect, effects),
@@ -320,27 +317,27 @@ impl ShardState {
             Command::Inbound(inbound) => self.inbound(context, inbound, effects),
             Command::Release(release) => self.release(&release, effects),
             Command::PublishOnce(publish) => self.publish_once(context, publish, effects),
-            Command::ForgetKeys(forget) => self.forget_keys(&forget.tenant),
-            Command::OutboxDone(done) => self.outbox_done(context, &done, effects),
+            Command::ForgetKeys(forget) => Ok(self.forget_keys(&forget.tenant)),
+            Command::OutboxDone(done) => Ok(self.outbox_done(context, &done, effects)),
             Command::Assign(assign) => self.assign(assign.assignments),
-            Command::RewindSource(rewind) => self.rewind_source(&rewind),
+            Command::RewindSource(rewind) => Ok(self.rewind_source(&rewind)),
             Command::Retain(retain) => self.retain(context, retain),
             Command::KeepBody(keep) => self.keep_body(context, keep, effects),
             Command::QueueRetained(queue) => self.queue_retained(context, queue, effects),
             Command::TrackRetained(track) => self.track_retained(track),
             Command::Partition(command) => self.change_partition(context, command, effects),
-            Command::SyncPartitions(sync) => self.sync_partitions(context, &sync, effects),
+            Command::SyncPartitions(sync) => Ok(self.sync_partitions(context, &sync, effects)),
             Command::TrackStream(track) => self.track_stream(track),
             Command::SetTimer(set) => self.set_timer(context, set, effects),
-            Command::CancelTimers(cancel) => self.cancel_timers(&cancel, effects),
-            Command::WakeDormant(wake) => self.wake_dormant(context, wake),
-            Command::CancelDeliveries(cancel) => self.cancel_deliveries(context, &cancel, effects),
-            Command::Tick(tick) => self.tick(context, &tick, effects),
+            Command::CancelTimers(cancel) => Ok(self.cancel_timers(&cancel, effects)),
+            Command::WakeDormant(wake) => Ok(self.wake_dormant(context, wake)),
+            Command::CancelDeliveries(cancel) => Ok(self.cancel_deliveries(context, &cancel, effects)),
+            Command::Tick(tick) => Ok(self.tick(context, &tick, effects)),
             Command::EndSession(end) => self.end_session(context, &end, effects),
             Command::DiscardWill(discard) => self.discard_will(&discard.client),
-            Command::NodeDown(down) => self.node_down(context, &down, effects),
+            Command::NodeDown(down) => Ok(self.node_down(context, &down, effects)),
             Command::Announce(announce) => self.announce(&announce),
-            Command::Unannounce(unannounce) => self.unannounce(context, unannounce),
+            Command::Unannounce(unannounce) => Ok(self.unannounce(context, unannounce)),
             Command::RestoreSession(restore) => self.restore_backup_session(context, restore, effects),
             Command::RestoreMessage(restore) => self.restore_backup_message(context, restore, effects),
         }

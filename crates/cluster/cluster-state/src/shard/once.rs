@@ -6,13 +6,13 @@
 //! with Clean Start delete the others.
 
 use cluster_proto::{
-    RestoreMessage, RestoreSession, SavedLine, ShardResponse, shard_command::Command,
+    RestoreMessage, RestoreSession, SavedLine, rejected::Reason, shard_command::Command,
     shard_response::Response,
 };
 
 use super::session::SessionId;
 use super::subscribe::ParsedSubscription;
-use super::{ApplyContext, Effect, ShardState, answer, is_other_user};
+use super::{ApplyContext, Effect, Outcome, ShardState, answer, is_other_user};
 use crate::protocol::HARMLESS_RESTORES;
 
 /// The `restored_backup` of a session that this command creates. Without the record of lines, the
@@ -51,17 +51,17 @@ impl ShardState {
         line: &SavedLine,
         command: Command,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         if self.restored.has(line) {
-            return answer::existed(vec![true]);
+            return Ok(answer::existed(vec![true]));
         }
-        let response = self.apply_new(context, command, effects);
+        let response = self.apply_new(context, command, effects)?;
         match &response.response {
-            Some(Response::Rejected(_) | Response::Ending(_)) => {}
+            Some(Response::Ending(_)) => {}
             Some(Response::Appended(appended)) if appended.dropped > 0 => {}
             _ => self.restored.add(line),
         }
-        response
+        Ok(response)
     }
 
     /// Whether a saved session may be merged into the one that its client has now.
@@ -83,17 +83,15 @@ impl ShardState {
         mut saved: RestoreSession,
         mut missing: Vec<ParsedSubscription>,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let Some((_, session)) = self.sessions.get_mut(id) else {
-            return answer::malformed();
-        };
+    ) -> Outcome {
+        let (_, session) = self.sessions.get_mut(id).ok_or(Reason::Malformed)?;
         let lacks = |filter: &str| session.subscriptions.get(filter).is_none();
         missing.retain(|(_, filter, _)| lacks(filter));
         saved.streams.retain(|position| lacks(&position.subscription));
         session.restored_backup = saved.backup;
         self.sessions.session_changed(id);
         self.add_saved_subscriptions(context, id, &missing, saved.streams, effects);
-        self.subscribed(context, id, &missing, vec![false])
+        Ok(self.subscribed(context, id, &missing, vec![false]))
     }
 
     /// Whether a session that is in use takes this saved message.

@@ -276,7 +276,7 @@ impl ShardState {
     /// Repeats the answer to a CONNECT, unless that connection has lost the session since.
     fn connected_before(&self, command: &Command, first: &Connected) -> ShardResponse {
         let Command::Connect(connect) = command else {
-            return answer::malformed();
+            return answer::rejected(Reason::Malformed);
         };
         let session = self
             .owned(&connect.client, first.epoch)

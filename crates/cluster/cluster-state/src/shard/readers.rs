@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster_proto::{ShardResponse, StreamPosition, TrackStream};
+use cluster_proto::{StreamPosition, TrackStream};
 
 use super::session::StoredSession;
-use super::{ShardState, answer};
+use super::{Outcome, ShardState, answer};
 
 impl ShardState {
     /// The commands that move readers back to the end of each partition that they are beyond, which
@@ -38,16 +38,13 @@ impl ShardState {
     }
 
     /// Stores a position. A closed connection may do so too, until another one takes over.
-    pub(super) fn track_stream(&mut self, command: TrackStream) -> ShardResponse {
-        let id = match self.last_owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
+    pub(super) fn track_stream(&mut self, command: TrackStream) -> Outcome {
+        let id = self.last_owned(&command.client, command.epoch)?;
         if let Some((_, session)) = self.sessions.get_mut(id) {
             session.set_positions(command.position);
             self.sessions.queue_changed(id);
         }
-        answer::done()
+        Ok(answer::done())
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, OnceLock};
 
 use bytestring::ByteString;
-use cluster_proto::{Publication, Retain, ShardResponse};
+use cluster_proto::{Publication, Retain, rejected::Reason};
 use mqtt_topic::{TopicFilter, TopicName};
 use prost::Message;
 
@@ -17,7 +17,7 @@ use super::deadlines::{Deadlines, Due};
 use super::messages::{is_past, size_of};
 use super::sources::SourceCommand;
 use super::tenants::{OWNER_PREFIX, Tally};
-use super::{ApplyContext, ShardState, TenantKey, answer, grace, record, subscribe};
+use super::{ApplyContext, Outcome, ShardState, TenantKey, answer, grace, record, subscribe};
 use crate::encoding::{Changes, named};
 use crate::{protocol, tag};
 
@@ -389,12 +389,10 @@ impl ShardState {
         search.next
     }
 
-    pub(super) fn retain(&mut self, context: &ApplyContext, command: Retain) -> ShardResponse {
-        let Some(mut publication) = command.publication else {
-            return answer::malformed();
-        };
+    pub(super) fn retain(&mut self, context: &ApplyContext, command: Retain) -> Outcome {
+        let mut publication = command.publication.ok_or(Reason::Malformed)?;
         if publication.topic.is_empty() || publication.topic.len() > record::NAME_BYTES_MAX {
-            return answer::malformed();
+            return Err(Reason::Malformed);
         }
         let present = self.retained.topics.get(publication.topic.as_str());
         let present = present.filter(|one| !is_past(one.expires_at_ms, context.now_ms));
@@ -403,13 +401,13 @@ impl ShardState {
         }
         // This comes first, so that a repetition gets the same answer and is not routed either.
         if present.is_some_and(|present| sets_back(&publication, present)) {
-            return answer::existed(vec![true]);
+            return Ok(answer::existed(vec![true]));
         }
         if self
             .sources
             .has(command.source_shard, command.source_number, SourceCommand::Retain)
         {
-            return answer::done();
+            return Ok(answer::done());
         }
         self.sources.note(
             command.source_shard,
@@ -420,7 +418,7 @@ impl ShardState {
         let present_tag = || present.map_or(tag::ABSENT, |one| tag::of_retained(one));
         let has_changed = command.if_tag.is_some() && !tag::holds(command.if_tag, present_tag());
         if has_changed || (command.only_if_missing && present.is_some()) {
-            return answer::existed(vec![true]);
+            return Ok(answer::existed(vec![true]));
         }
         if context.protocol >= protocol::DATED_VALUES {
             // A will that has waited gets no time, so that it does not keep other wills out.
@@ -436,7 +434,7 @@ impl ShardState {
         } else {
             self.retained.set(publication, &mut self.deadlines);
         }
-        answer::done()
+        Ok(answer::done())
     }
 }
 

@@ -8,26 +8,23 @@
 
 use std::sync::Arc;
 
-use cluster_proto::{QueueRetained, RetainedCursor, ShardResponse, TrackRetained, rejected::Reason};
+use cluster_proto::{QueueRetained, RetainedCursor, TrackRetained, rejected::Reason};
 
 use super::messages::MessageInfo;
 use super::queue::DeliveryOptions;
 use super::session::{SessionId, StoredSession};
-use super::{ApplyContext, DropReason, Effect, MessageId, ShardState, answer};
+use super::{ApplyContext, DropReason, Effect, MessageId, Outcome, ShardState, answer};
 
 /// The session, the identifier of its subscription, and the messages.
 type CheckedCopies = (SessionId, u32, Vec<(MessageId, MessageInfo)>);
 
 impl ShardState {
-    pub(super) fn track_retained(&mut self, command: TrackRetained) -> ShardResponse {
-        let id = match self.owned(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
+    pub(super) fn track_retained(&mut self, command: TrackRetained) -> Outcome {
+        let id = self.owned(&command.client, command.epoch)?;
         for cursor in command.cursors {
             self.set_cursor(id, cursor);
         }
-        answer::done()
+        Ok(answer::done())
     }
 
     pub(super) fn queue_retained(
@@ -35,11 +32,8 @@ impl ShardState {
         context: &ApplyContext,
         command: QueueRetained,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let (id, subscription_id, messages) = match self.check_copies(&command) {
-            Ok(checked) => checked,
-            Err(reason) => return answer::rejected(reason),
-        };
+    ) -> Outcome {
+        let (id, subscription_id, messages) = self.check_copies(&command)?;
         let ids = [subscription_id];
         for (copy, (message, stored)) in command.copies.iter().zip(messages) {
             if stored.is_expired(context.now_ms) {
@@ -65,7 +59,7 @@ impl ShardState {
             epoch: command.epoch,
         });
         self.set_cursor(id, command.cursor.unwrap_or_default());
-        answer::done()
+        Ok(answer::done())
     }
 
     /// Checks that all copies can be queued.

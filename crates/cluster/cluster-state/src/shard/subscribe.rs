@@ -17,7 +17,7 @@ use mqtt_topic::{SubscriptionFilter, TopicFilter};
 
 use super::session::{Options, SessionId, StoredSession};
 use super::small_map::SmallMap;
-use super::{ApplyContext, Effect, ShardState, answer, record};
+use super::{ApplyContext, Effect, Outcome, ShardState, answer, record};
 
 /// The subscriptions of one filter.
 #[derive(Clone, Default, Debug)]
@@ -58,19 +58,14 @@ impl ShardState {
         context: &ApplyContext,
         command: &Subscribe,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let id = match self.subscriber(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
-        let Some(subscriptions) = parse_subscriptions(&command.subscriptions) else {
-            return answer::malformed();
-        };
+    ) -> Outcome {
+        let id = self.subscriber(&command.client, command.epoch)?;
+        let subscriptions = parse_subscriptions(&command.subscriptions).ok_or(Reason::Malformed)?;
         let existed = subscriptions.iter().map(|(parsed, filter, options)| {
             self.add_subscription(context, id, parsed, filter, *options, effects)
         });
         let existed = existed.collect();
-        self.subscribed(context, id, &subscriptions, existed)
+        Ok(self.subscribed(context, id, &subscriptions, existed))
     }
 
     /// Finds the session whose subscriptions a command may change. A connection must own it. An
@@ -167,11 +162,8 @@ impl ShardState {
         context: &ApplyContext,
         command: &Unsubscribe,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
-        let id = match self.subscriber(&command.client, command.epoch) {
-            Ok(id) => id,
-            Err(reason) => return answer::rejected(reason),
-        };
+    ) -> Outcome {
+        let id = self.subscriber(&command.client, command.epoch)?;
         let existed = command
             .filters
             .iter()
@@ -185,7 +177,7 @@ impl ShardState {
         if !command.hand_over.is_empty() {
             self.hand_over(id, command.sent_before..u64::MAX, wanted, effects);
         }
-        answer::existed(existed)
+        Ok(answer::existed(existed))
     }
 
     pub(super) fn remove_subscription(

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
-use cluster_proto::{Amount, CancelTimers, SetTimer, ShardResponse, TimerRecord};
+use cluster_proto::{Amount, CancelTimers, SetTimer, ShardResponse, TimerRecord, rejected::Reason};
 use prost::Message;
 
 use super::connect::after;
@@ -19,7 +19,7 @@ use super::messages::size_of;
 use super::sources::SourceCommand;
 use super::tenant_key::TenantKey;
 use super::tenants::{OWNER_PREFIX, Tally};
-use super::{ApplyContext, Effect, MessageId, OutboxBody, ShardState, answer, record};
+use super::{ApplyContext, Effect, MessageId, OutboxBody, Outcome, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
 
 /// The backlog of delivery receipts at which timers pause, since each may cause many more.
@@ -230,25 +230,21 @@ impl ShardState {
         context: &ApplyContext,
         command: SetTimer,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         let publication = command
             .publication
             .filter(record::is_storable)
             .unwrap_or_default();
-        let Some(terms) = &publication.timer else {
-            return answer::malformed();
-        };
-        let Ok(id) = TimerId::try_from(&terms.id[..]) else {
-            return answer::malformed();
-        };
+        let terms = publication.timer.as_ref().ok_or(Reason::Malformed)?;
+        let id = TimerId::try_from(&terms.id[..]).map_err(|_| Reason::Malformed)?;
         if command.is_restored && self.timers.by_id.contains_key(&id) {
-            return answer::existed(vec![true]);
+            return Ok(answer::existed(vec![true]));
         }
         if self
             .sources
             .has(command.source_shard, command.source_number, SourceCommand::Append)
         {
-            return answer::done();
+            return Ok(answer::done());
         }
         self.sources.note(
             command.source_shard,
@@ -258,7 +254,7 @@ impl ShardState {
         );
         self.cancel_timer(&id, effects);
         if publication.payload.is_empty() && !terms.key.is_empty() {
-            return answer::done();
+            return Ok(answer::done());
         }
         let due_ms = if terms.due_ms == 0 {
             after(context.now_ms, terms.delay_s)
@@ -279,7 +275,7 @@ impl ShardState {
         self.timers.changed.insert(id);
         self.messages.insert(message, publication, 1, effects);
         self.fire_timers(context, effects);
-        answer::done()
+        Ok(answer::done())
     }
 
     pub(super) fn cancel_timers(

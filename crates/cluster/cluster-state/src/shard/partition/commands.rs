@@ -21,7 +21,7 @@ use crate::Offsets;
 use crate::shard::answer::appended;
 use crate::shard::messages::size_of;
 use crate::shard::sources::{SourceCommand, Sources};
-use crate::shard::{ApplyContext, Effect, OutboxBody, ShardState, StreamDrop, answer, record};
+use crate::shard::{ApplyContext, Effect, OutboxBody, Outcome, ShardState, StreamDrop, answer, record};
 
 /// New blocks of a backlog up to this size are kept in memory for its members.
 const CACHED_BACKLOG_BYTES: u64 = 8 << 20;
@@ -110,33 +110,31 @@ impl ShardState {
         context: &ApplyContext,
         command: PartitionCommand,
         effects: &mut Vec<Effect>,
-    ) -> ShardResponse {
+    ) -> Outcome {
         let stream = command.stream;
         let body = command.body.unwrap_or_default();
-        let Some(partition) = self.partitions.touch(stream) else {
-            return answer::rejected(Reason::NoStream);
-        };
+        let partition = self.partitions.touch(stream).ok_or(Reason::NoStream)?;
         let store = &mut Store {
             messages: &mut self.messages,
             effects,
         };
         let is_stale = command.rewinds != partition.plan.rewinds;
-        match command.action {
+        Ok(match command.action {
             Some(
                 Action::Append(_)
                 | Action::Bury(_)
                 | Action::BuryBlock(_)
                 | Action::Restore(_)
                 | Action::SetAside(_),
-            ) if body.payload.is_empty() => answer::malformed(),
+            ) if body.payload.is_empty() => return Err(Reason::Malformed),
             Some(Action::Settle(_) | Action::Bury(_) | Action::BuryBlock(_) | Action::Transfer(_))
                 if is_stale =>
             {
-                answer::rejected(Reason::StaleEpoch)
+                return Err(Reason::StaleEpoch);
             }
             Some(Action::Append(append)) => {
                 if !note_source(&mut self.sources, stream, &append) {
-                    return appended(0, 0);
+                    return Ok(appended(0, 0));
                 }
                 let keeps_backlogs = self.queue_room.as_ref().is_some_and(|room| room.keeps_backlogs);
                 partition.append(context, &append, keeps_backlogs, body, store)
@@ -154,17 +152,17 @@ impl ShardState {
                 if let Some(append) = &set_aside.transferred
                     && !note_source(&mut self.sources, stream, append)
                 {
-                    return appended(0, 0);
+                    return Ok(appended(0, 0));
                 }
                 partition.set_aside(context, &set_aside, body, store)
             }
             Some(Action::TakeDeadLetters(take)) => {
                 appended(partition.take_dead_letters(context, &take, body, store), 0)
             }
-            Some(Action::Transfer(transfer)) => match partition.transfer(&transfer, &body, store) {
-                Ok(()) => self.send_to_member(context, transfer, body, effects),
-                Err(reason) => answer::rejected(reason),
-            },
+            Some(Action::Transfer(transfer)) => {
+                partition.transfer(&transfer, &body, store)?;
+                self.send_to_member(context, transfer, body, effects)
+            }
             Some(Action::Requeue(requeue)) => {
                 appended(partition.requeue_singles(requeue, context.now_ms, store), 0)
             }
@@ -173,8 +171,8 @@ impl ShardState {
                 answer::done()
             }
             Some(Action::Restore(restore)) => partition.restore_record(context, restore, body, store),
-            None => answer::malformed(),
-        }
+            None => return Err(Reason::Malformed),
+        })
     }
 
     /// Puts a QoS 2 message into the outbox, from which the leader sends it to the member's shard.
@@ -191,7 +189,8 @@ impl ShardState {
             self.messages.insert(context.message(), body, 1, effects);
             let shared = OutboxBody::Shared(context.message(), transfer.share_filter.as_str().into());
             self.put_in_outbox(shared, "", effects);
-            self.assign(vec![Assignment {
+            // It cannot fail, since the outbox has this number.
+            let _ = self.assign(vec![Assignment {
                 number,
                 share_filter: transfer.share_filter,
                 client: transfer.client,
