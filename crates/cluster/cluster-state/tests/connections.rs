@@ -464,7 +464,6 @@ fn node_down_ends_only_connections_of_that_incarnation() {
             .is_some_and(|session| session.connected)
     };
     assert!(!connected("a") && connected("b") && connected("c") && !connected("d"));
-    assert!(shard.state.owners().eq([(1, 2), (2, 1)]));
     assert!(shard.state.connected_nodes().eq([(1, 2), (2, 1)]));
 }
 

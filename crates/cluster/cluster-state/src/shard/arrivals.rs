@@ -68,8 +68,7 @@ impl ShardState {
     /// proposer then corrects the time, checks that its client still waits, and retries.
     pub(super) fn is_overtaken(&self, context: &ApplyContext, command: &Connect) -> bool {
         let arrived_ms = arrival_of(context, command);
-        let id = self.sessions.find(&command.client);
-        let session = id.and_then(|id| self.sessions.get(id));
+        let session = self.sessions.named(&command.client);
         // Health checks close right behind their CONNECT, and leave nothing.
         let is_harmless = session.is_none() && command.will.is_none() && command.session_expiry_s == 0;
         if arrived_ms == 0 || (command.is_abandoned && is_harmless) {

@@ -131,7 +131,7 @@ impl ShardState {
         messages_max: usize,
         bytes_max: usize,
     ) -> Vec<MessageCopy> {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let session = self.sessions.named(client);
         let is_reported =
             |sequence| self.keeps_messages() && session.is_some_and(|one| one.has_reported(sequence));
         let share_of = |sequence| {

@@ -48,7 +48,8 @@ impl ShardState {
         if command.client.is_empty() || command.client.len() > record::NAME_BYTES_MAX {
             return Err(Reason::Malformed);
         }
-        let live = self.live_session(&command.client, context.now_ms);
+        let stored = self.sessions.named(&command.client);
+        let live = stored.filter(|session| session.is_alive(context.now_ms));
         if live.is_some_and(|live| is_closed_to(live, &command)) {
             return Err(Reason::OtherUser);
         }
@@ -59,7 +60,8 @@ impl ShardState {
         if let Some(owner) = self.owner_to_wait_for(&command) {
             return Ok(answer::of(Response::Owned(owner)));
         }
-        if command.existing_only && live.is_none() && !self.has_only_will(&command.client) {
+        // An ended session that keeps a will still takes up the client's place in the quota.
+        if command.existing_only && live.is_none() && !stored.is_some_and(StoredSession::is_only_will) {
             return Err(Reason::NoSession);
         }
         let previous = self.report_lost_owner(&command.client, effects);
@@ -119,21 +121,15 @@ impl ShardState {
     }
 
     pub(super) fn live_session(&self, client: &str, now_ms: u64) -> Option<&StoredSession> {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let session = self.sessions.named(client);
         session.filter(|session| session.is_alive(now_ms))
-    }
-
-    /// Whether an ended session still takes up the client's place in the quota.
-    fn has_only_will(&self, client: &str) -> bool {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
-        session.is_some_and(StoredSession::is_only_will)
     }
 
     /// Returns the current owner if it is on another node, and the proposer has not closed it yet.
     /// The takeover must wait, because that owner's last acknowledgements may not be committed.
     fn owner_to_wait_for(&self, command: &Connect) -> Option<Owner> {
         let closed_epoch = command.closed_epoch?;
-        let session = self.sessions.get(self.sessions.find(&command.client)?)?;
+        let session = self.sessions.named(&command.client)?;
         let owner = session.owner;
         let waits = session.connected && owner.node != command.node && owner.epoch > closed_epoch;
         waits.then_some(owner)

@@ -372,11 +372,12 @@ impl Sessions {
         self.index.get(client).copied()
     }
 
+    pub(crate) fn named(&self, client: &str) -> Option<&StoredSession> {
+        self.get(self.find(client)?)
+    }
+
     pub(crate) fn get(&self, id: SessionId) -> Option<&StoredSession> {
-        self.slots
-            .get(id.0 as usize)?
-            .as_deref()
-            .map(|(_, session)| session)
+        self.entry(id).map(|(_, session)| session)
     }
 
     pub(crate) fn get_mut(&mut self, id: SessionId) -> Option<(&Arc<str>, &mut StoredSession)> {

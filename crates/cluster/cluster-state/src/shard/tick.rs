@@ -67,7 +67,7 @@ impl ShardState {
             if work >= work_max && *at_ms != until {
                 return until;
             }
-            let session = self.sessions.find(name).and_then(|id| self.sessions.get(id));
+            let session = self.sessions.named(name);
             if session.is_some_and(|session| would_expire(session, *due, *at_ms, now_ms)) {
                 return now_ms;
             }
@@ -85,10 +85,7 @@ impl ShardState {
     pub fn is_large_due(&self, now_ms: u64, release_max: usize) -> bool {
         let due = self.deadlines.iter().take_while(|(at_ms, ..)| *at_ms <= now_ms);
         let mut expired = due.filter(|(_, due, _)| *due == Due::Expiry);
-        expired.any(|(_, due, name)| {
-            let session = self.sessions.find(name).and_then(|id| self.sessions.get(id));
-            work_of(*due, session) > release_max
-        })
+        expired.any(|(_, due, name)| work_of(*due, self.sessions.named(name)) > release_max)
     }
 
     pub(super) fn tick(

@@ -107,8 +107,7 @@ impl ShardState {
         messages_max: usize,
         bytes_max: usize,
     ) -> (Vec<QueueItem>, u64) {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
-        let Some(session) = session else {
+        let Some(session) = self.sessions.named(client) else {
             return (Vec::new(), from_sequence);
         };
         let mut items = Vec::new();
@@ -140,7 +139,7 @@ impl ShardState {
 
     /// The sequence number of a session's next message. 0 for an unknown client.
     pub fn queue_end(&self, client: &str) -> u64 {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let session = self.sessions.named(client);
         session.map_or(0, |session| session.queue.next_sequence())
     }
 
@@ -159,8 +158,7 @@ impl ShardState {
 
     /// The session of a client.
     pub fn session(&self, client: &str) -> Option<SessionView> {
-        let session = self.sessions.get(self.sessions.find(client)?)?;
-        Some(SessionView::of(session))
+        self.sessions.named(client).map(SessionView::of)
     }
 
     /// Visits the sessions after a client id, in order, until `visit` breaks.
@@ -178,7 +176,7 @@ impl ShardState {
 
     /// A session's subscriptions, ordered by filter. Empty for an unknown client.
     pub fn subscriptions(&self, client: &str) -> Vec<Subscription> {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let session = self.sessions.named(client);
         let subscriptions = session
             .into_iter()
             .flat_map(|session| session.subscriptions.iter());
@@ -215,28 +213,13 @@ impl ShardState {
         self.sessions.iter().map(|(client, ..)| client)
     }
 
-    /// Nodes and incarnations that own connections, as `(node, incarnation)`. Each is listed once,
-    /// in order.
-    pub fn owners(&self) -> impl Iterator<Item = (u64, u64)> {
-        let mut from = Some((0, 0, Arc::from("")));
-        std::iter::from_fn(move || {
-            let (node, incarnation, _) = self.owners.range(from.take()?..).next()?;
-            // Continue after all clients of this incarnation.
-            from = match incarnation.checked_add(1) {
-                Some(next) => Some((*node, next, Arc::from(""))),
-                None => node.checked_add(1).map(|next| (next, 0, Arc::from(""))),
-            };
-            Some((*node, *incarnation))
-        })
-    }
-
     /// Up to `max` connections owned by a node's incarnations up to this one.
     pub fn connections_of(&self, node: u64, incarnation: u64, max: usize) -> Vec<OwnedSession> {
         let on_node = self.owners.range((node, 0, Arc::from(""))..);
         let on_node = on_node
             .take_while(|(owner, owner_incarnation, _)| *owner == node && *owner_incarnation <= incarnation);
         let view = |(.., client): &(u64, u64, Arc<str>)| {
-            let session = self.sessions.get(self.sessions.find(client)?)?;
+            let session = self.sessions.named(client)?;
             let from_shares = session.subscriptions.iter_from("$share/");
             let shares = from_shares.map(|(filter, _)| filter);
             let will = session.will.as_ref().and_then(|will| will.decode().publication);
@@ -255,14 +238,14 @@ impl ShardState {
 
     /// Nodes that own connections, each once, with the earliest incarnation that does.
     pub fn connected_nodes(&self) -> impl Iterator<Item = (u64, u64)> {
-        let mut last = None;
-        self.owners()
-            .filter(move |(node, _)| last.replace(*node) != Some(*node))
+        let first_from = |node: u64| self.owners.range((node, 0, Arc::from(""))..).next();
+        let firsts = std::iter::successors(first_from(0), move |(node, ..)| first_from(node.checked_add(1)?));
+        firsts.map(|(node, incarnation, _)| (*node, *incarnation))
     }
 
     /// Whether a client has no session that would outlast its connection, and no will.
     pub fn keeps_nothing_for(&self, client: &str) -> bool {
-        let session = self.sessions.find(client).and_then(|id| self.sessions.get(id));
+        let session = self.sessions.named(client);
         session.is_none_or(|session| {
             session.connected
                 && session.expiry_s == 0

@@ -66,7 +66,7 @@ impl ShardState {
 
     /// The will of a session, without its payload.
     pub fn will_facts(&self, client: &str) -> Option<WillFacts> {
-        let session = self.sessions.get(self.sessions.find(client)?)?;
+        let session = self.sessions.named(client)?;
         let will = session.will.as_ref()?.decode();
         let publication = will.publication?;
         // The end of the session cuts the delay short, but not the grace.
