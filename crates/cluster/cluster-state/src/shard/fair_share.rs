@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use cluster_proto::FairShare;
 
 use super::ShardState;
-use super::session::{SessionId, space_of};
+use super::session::{SessionId, count_in, count_out, space_of};
 
 /// The number of holders, in all and by tenant.
 #[derive(Default, PartialEq, Debug)]
@@ -23,20 +23,12 @@ pub(crate) struct Holders {
 impl Holders {
     pub(crate) fn add(&mut self, client: &str) {
         self.all += 1;
-        let space = space_of(client).unwrap_or_default();
-        match self.by_space.get_mut(space) {
-            Some(count) => *count += 1,
-            None => drop(self.by_space.insert(space.into(), 1)),
-        }
+        count_in(&mut self.by_space, space_of(client).unwrap_or_default());
     }
 
     pub(crate) fn remove(&mut self, client: &str) {
         self.all -= 1;
-        let space = space_of(client).unwrap_or_default();
-        match self.by_space.get_mut(space) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.by_space.remove(space)),
-        }
+        count_out(&mut self.by_space, space_of(client).unwrap_or_default());
     }
 
     /// The number of equal parts of which this client gets one. `is_new`: it is no holder yet.

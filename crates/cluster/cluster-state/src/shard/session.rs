@@ -342,6 +342,22 @@ pub fn space_of(client: &str) -> Option<&str> {
     client.split_once('/').map(|(space, _)| space)
 }
 
+/// Adds one to the number of sessions in a space.
+pub(super) fn count_in(counts: &mut BTreeMap<Box<str>, u64>, space: &str) {
+    match counts.get_mut(space) {
+        Some(count) => *count += 1,
+        None => drop(counts.insert(space.into(), 1)),
+    }
+}
+
+/// Undoes `count_in`. A space without sessions has no entry.
+pub(super) fn count_out(counts: &mut BTreeMap<Box<str>, u64>, space: &str) {
+    match counts.get_mut(space) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => drop(counts.remove(space)),
+    }
+}
+
 /// A client id and its session. Boxed, because a growing table reserves twice what it needs.
 type Slot = Option<Box<(Arc<str>, StoredSession)>>;
 
@@ -416,25 +432,6 @@ impl Sessions {
         &self.spaces
     }
 
-    fn enter_space(&mut self, client: &str) {
-        let Some(space) = space_of(client) else { return };
-        match self.spaces.get_mut(space) {
-            Some(count) => *count += 1,
-            None => drop(self.spaces.insert(space.into(), 1)),
-        }
-    }
-
-    fn leave_space(&mut self, client: &str) {
-        let Some(space) = space_of(client) else { return };
-        let Some(count) = self.spaces.get_mut(space) else {
-            return;
-        };
-        *count -= 1;
-        if *count == 0 {
-            self.spaces.remove(space);
-        }
-    }
-
     pub(crate) fn of_user(&self, user: &str) -> u64 {
         self.users.get(&hash_of(user)).copied().unwrap_or_default()
     }
@@ -470,7 +467,9 @@ impl Sessions {
                 SessionId((self.slots.len() - 1) as u32)
             }
         };
-        self.enter_space(&client);
+        if let Some(space) = space_of(&client) {
+            count_in(&mut self.spaces, space);
+        }
         self.index.insert(Arc::clone(&client), id);
         self.names.insert(client, id);
         id
@@ -480,7 +479,9 @@ impl Sessions {
         let (client, session) = *self.slots.get_mut(id.0 as usize)?.take()?;
         self.names.remove(&client);
         self.index.remove(&client);
-        self.leave_space(&client);
+        if let Some(space) = space_of(&client) {
+            count_out(&mut self.spaces, space);
+        }
         self.count_user(&session.user, -1);
         self.free.push(id);
         self.will_bytes -= session.will_bytes();
@@ -531,14 +532,13 @@ impl Sessions {
                 self.long.remove(&id);
             }
         }
-        let is_holder = session.is_holder();
-        match (
-            std::mem::replace(&mut session.is_counted_holder, is_holder),
-            is_holder,
-        ) {
-            (false, true) => self.holders.add(client),
-            (true, false) => self.holders.remove(client),
-            _ => {}
+        if session.is_holder() != session.is_counted_holder {
+            session.is_counted_holder = !session.is_counted_holder;
+            if session.is_counted_holder {
+                self.holders.add(client);
+            } else {
+                self.holders.remove(client);
+            }
         }
     }
 
