@@ -172,11 +172,6 @@ impl Deliveries {
         self.len == 0
     }
 
-    /// The lowest sequence number.
-    pub(crate) fn first(&self) -> Option<u64> {
-        self.from(0).next().map(|(sequence, _)| sequence)
-    }
-
     /// Deliveries from this sequence number on, in order.
     pub(crate) fn from(&self, sequence: u64) -> impl Iterator<Item = (u64, QueuedDelivery)> {
         let number = sequence / CHUNK;
@@ -412,7 +407,8 @@ mod tests {
                 let range = first..first + 70 * run;
                 let found = deliveries.with_flags(ANY, range.clone()).rev().map(|(sequence, _)| sequence);
                 prop_assert!(found.eq(model.range(range).rev().map(|(sequence, _)| *sequence)));
-                prop_assert_eq!((deliveries.len(), deliveries.first()), (model.len(), model.keys().next().copied()));
+                let lowest = deliveries.from(0).next().map(|(sequence, _)| sequence);
+                prop_assert_eq!((deliveries.len(), lowest), (model.len(), model.keys().next().copied()));
                 prop_assert_eq!(deliveries.get_mut(first).is_some(), model.contains_key(&first));
                 let place = model.range(..first).count();
                 prop_assert_eq!(deliveries.sequence_at(place), model.range(first..).next().map(|(sequence, _)| *sequence));

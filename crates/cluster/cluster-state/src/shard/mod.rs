@@ -28,7 +28,6 @@ mod effect;
 mod end;
 mod fair_share;
 mod footprint;
-mod gaps;
 mod grace;
 mod growth;
 mod inbound;

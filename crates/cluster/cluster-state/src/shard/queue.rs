@@ -14,7 +14,6 @@ use prost::Message;
 
 use super::MessageId;
 use super::deliveries::{ANY, CHUNK, Deliveries, FROM_SHARE, OWN_WAITING, QueuedDelivery, TRACKING};
-use super::gaps::Gaps;
 use super::record;
 use crate::encoding::Changes;
 
@@ -55,7 +54,10 @@ pub(crate) struct Queue {
 /// The traces of a lack of room.
 #[derive(Clone, Default, Debug)]
 struct Shortage {
-    gaps: Gaps,
+    /// The missed messages, by the sequence number that follows each gap. The last may be the queue's
+    /// end. Each missed message uses up a sequence number. The next delivery announces the gap each
+    /// time it is sent, until the client has it. If it leaves the queue unsent, its count passes on.
+    gaps: BTreeMap<u64, u64>,
     /// The acknowledged messages that the queue has taken since it last had room.
     overdraft: Amount,
 }
@@ -95,9 +97,10 @@ impl Queue {
 
     /// The messages that were missed just before a delivery, or before the queue's end.
     pub(crate) fn missed_before(&self, sequence: u64) -> u64 {
-        self.shortage
-            .as_ref()
-            .map_or(0, |shortage| shortage.gaps.before(sequence))
+        let shortage = self.shortage.as_ref();
+        shortage
+            .and_then(|shortage| shortage.gaps.get(&sequence).copied())
+            .unwrap_or(0)
     }
 
     /// Records that the session misses a new message.
@@ -110,7 +113,8 @@ impl Queue {
     /// Counts missed messages before a delivery, or before the queue's end.
     pub(crate) fn add_gap(&mut self, sequence: u64, missed: u64) {
         if missed > 0 {
-            self.shortage.get_or_insert_default().gaps.add(sequence, missed);
+            let gaps = &mut self.shortage.get_or_insert_default().gaps;
+            *gaps.entry(sequence).or_default() += missed;
             self.changed(sequence);
         }
     }
@@ -127,10 +131,8 @@ impl Queue {
     }
 
     fn take_gap(&mut self, sequence: u64) -> u64 {
-        let missed = self
-            .shortage
-            .as_mut()
-            .map_or(0, |shortage| shortage.gaps.take(sequence));
+        let shortage = self.shortage.as_mut();
+        let missed = shortage.map_or(0, |shortage| shortage.gaps.remove(&sequence).unwrap_or(0));
         if missed > 0 {
             self.changed(sequence);
         }
@@ -184,14 +186,12 @@ impl Queue {
     /// All deliveries below this number are finished. It only increases, because new deliveries are
     /// added at the end.
     pub(crate) fn first_sequence(&self) -> u64 {
-        self.deliveries.first().unwrap_or(self.next_sequence)
+        self.sequence_from(0)
     }
 
     /// The number of deliveries that may have been sent, up to `max`.
     pub(crate) fn count_sent(&self, max: u32) -> u64 {
-        let sent = self
-            .sequences()
-            .take_while(|sequence| *sequence < self.sent_before);
+        let sent = self.from(0).take_while(|(number, _)| *number < self.sent_before);
         sent.take(max as usize).count() as u64
     }
 
@@ -359,10 +359,6 @@ impl Queue {
         }
     }
 
-    fn sequences(&self) -> impl Iterator<Item = u64> {
-        self.from(0).map(|(sequence, _)| sequence)
-    }
-
     pub(crate) fn messages(&self) -> impl Iterator<Item = MessageId> {
         self.from(0).map(|(_, delivery)| delivery.message())
     }
@@ -458,11 +454,10 @@ impl Queue {
             delivery.add_to(&mut record);
         }
         let first = chunk * CHUNK;
-        if self.shortage.as_ref().is_some_and(|shortage| {
-            shortage
-                .gaps
-                .has_any(first..self.next_sequence.min(first + CHUNK))
-        }) {
+        let numbers = first..self.next_sequence.min(first + CHUNK);
+        if let Some(shortage) = &self.shortage
+            && shortage.gaps.range(numbers).next().is_some()
+        {
             let sequences = record.offsets.iter().map(|offset| first + u64::from(*offset));
             record.missed = sequences.map(|sequence| self.missed_before(sequence)).collect();
         }
@@ -499,7 +494,8 @@ impl Queue {
             self.tracked += usize::from(delivery.is_tracked());
             self.bytes += size;
             if let Some(missed @ 1..) = record.missed.get(place) {
-                self.shortage.get_or_insert_default().gaps.add(sequence, *missed);
+                let gaps = &mut self.shortage.get_or_insert_default().gaps;
+                *gaps.entry(sequence).or_default() += *missed;
             }
         }
         Ok(())
