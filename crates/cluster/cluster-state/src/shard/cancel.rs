@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_proto::{
-    CancelDeliveries, Cancellation, Cancellations, CommandPage, CommandQuery, MessageReference, QueuedCopies,
-    ReceiptKind, ShardResponse, shard_response::Response,
+    CancelDeliveries, Cancellation, Cancellations, CommandPage, CommandQuery, QueuedCopies, ReceiptKind,
+    ShardResponse, shard_response::Response,
 };
 
 use super::deliveries::CHUNK;
@@ -21,12 +21,6 @@ use crate::protocol;
 const PAGE_WORK: u64 = 20_000;
 /// The bytes of a body whose reading counts one.
 const BYTES_PER_WORK: u64 = 1024;
-
-impl From<MessageReference> for MessageId {
-    fn from(reference: MessageReference) -> Self {
-        Self::decode(reference)
-    }
-}
 
 impl ShardState {
     /// A page of the queues that a query selects, with their tracked messages. If it ends within a

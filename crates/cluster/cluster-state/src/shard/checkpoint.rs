@@ -230,7 +230,7 @@ impl RecordsByKind {
             );
         };
         let mut state = ShardState {
-            applied: shard.applied.map(MessageId::decode).unwrap_or_default(),
+            applied: shard.applied.map(MessageId::from).unwrap_or_default(),
             last_epoch: shard.last_epoch,
             downtime_until_ms: shard.downtime_until_ms,
             downtime_ms: shard.downtime_ms,
@@ -369,7 +369,7 @@ impl ShardState {
         session.set_positions(record.streams);
         for inbound in record.inbound {
             let packet_id = u16::try_from(inbound.packet_id).map_err(|_| fault(key, "invalid packet id"))?;
-            let message = inbound.message.map(MessageId::decode).unwrap_or_default();
+            let message = inbound.message.map(MessageId::from).unwrap_or_default();
             if !self.messages.add_reference(message) {
                 return Err(fault(key, "a received QoS 2 message is missing"));
             }

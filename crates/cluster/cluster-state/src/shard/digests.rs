@@ -86,20 +86,17 @@ impl Digests {
         while changes.len() < max
             && let Some(digest) = self.changed.pop_first()
         {
-            changes.insert(key(&digest), self.known.get(&digest).map(encode));
+            let value = self.known.get(&digest).map(encode);
+            changes.insert(record::Kind::Digest.key(&digest), value);
         }
         self.changed.is_empty()
     }
 
     pub(crate) fn records(&self, changes: &mut Changes) {
         for (digest, known) in &self.known {
-            changes.insert(key(digest), Some(encode(known)));
+            changes.insert(record::Kind::Digest.key(digest), Some(encode(known)));
         }
     }
-}
-
-fn key(digest: &Digest) -> Vec<u8> {
-    [&[record::Kind::Digest.letter()][..], digest].concat()
 }
 
 fn encode((id, until_ms): &(MessageId, u64)) -> Vec<u8> {
@@ -171,7 +168,7 @@ impl ShardState {
 
     pub(super) fn restore_digest(&mut self, key: &[u8], record: &DigestRecord) -> Result<(), RestoreError> {
         let digest = Digest::try_from(&key[1..]).map_err(|_| fault(key, "no valid digest in the key"))?;
-        let id = record.message.map(MessageId::decode).unwrap_or_default();
+        let id = record.message.map(MessageId::from).unwrap_or_default();
         let stored = self.messages.get(id);
         let size = stored
             .ok_or_else(|| fault(key, "the record's message is missing"))?

@@ -46,10 +46,6 @@ fn range_of<const LENGTH: usize>(tenant: &str) -> RangeInclusive<[u8; LENGTH]> {
     filled_with(0)..=filled_with(u8::MAX)
 }
 
-fn record_key(key: &Key) -> Vec<u8> {
-    [&[record::Kind::Key.letter()][..], key].concat()
-}
-
 impl Keys {
     fn get(&self, key: &Key) -> Option<KeyRecord> {
         KeyRecord::decode(&**self.records.get(key)?).ok()
@@ -101,14 +97,14 @@ impl Keys {
             && let Some(key) = self.changed.pop_first()
         {
             let encoded = self.records.get(&key).map(|encoded| encoded.to_vec());
-            changes.insert(record_key(&key), encoded);
+            changes.insert(record::Kind::Key.key(&key), encoded);
         }
         self.changed.is_empty()
     }
 
     pub(crate) fn records(&self, changes: &mut Changes) {
         for (key, encoded) in &self.records {
-            changes.insert(record_key(key), Some(encoded.to_vec()));
+            changes.insert(record::Kind::Key.key(key), Some(encoded.to_vec()));
         }
     }
 

@@ -28,8 +28,10 @@ impl MessageId {
             command: self.command,
         }
     }
+}
 
-    pub(crate) fn decode(reference: MessageReference) -> Self {
+impl From<MessageReference> for MessageId {
+    fn from(reference: MessageReference) -> Self {
         Self {
             index: reference.index,
             command: reference.command,

@@ -304,19 +304,19 @@ impl Outbox {
     ) -> Result<Option<MessageId>, &'static str> {
         let body = match record.body {
             Some(Body::Message(reference)) if let Some(user) = record.keyed_by => {
-                OutboxBody::Keyed(MessageId::decode(reference), user.into())
+                OutboxBody::Keyed(MessageId::from(reference), user.into())
             }
             Some(Body::Message(reference)) if record.share_filter.is_empty() => {
-                OutboxBody::Message(MessageId::decode(reference))
+                OutboxBody::Message(MessageId::from(reference))
             }
             Some(Body::Message(reference)) => {
-                OutboxBody::Shared(MessageId::decode(reference), record.share_filter.into())
+                OutboxBody::Shared(MessageId::from(reference), record.share_filter.into())
             }
             Some(Body::Publication(publication)) => OutboxBody::Will(Box::new(publication), record.author),
             Some(Body::Presence(event)) => OutboxBody::Presence(event),
             Some(Body::Receipt(receipt)) => OutboxBody::Receipt(Box::new(Receipt::decode(&receipt))),
             Some(Body::Timer(timer)) => {
-                OutboxBody::Timer(MessageId::decode(timer.message.unwrap_or_default()), timer.due_ms)
+                OutboxBody::Timer(MessageId::from(timer.message.unwrap_or_default()), timer.due_ms)
             }
             None => return Err("the outbox record has no message"),
         };
@@ -339,14 +339,14 @@ impl Outbox {
         while changes.len() < max
             && let Some(number) = self.done.pop()
         {
-            changes.insert(record::outbox_key(kind, number), None);
+            changes.insert(kind.key(&number.to_be_bytes()), None);
         }
         let mut new = self.items.range(self.checkpointed..);
         while changes.len() < max
             && let Some((number, item)) = new.next()
         {
             let encoded = encode(&item.body, self.refusal(*number));
-            changes.insert(record::outbox_key(kind, *number), Some(encoded));
+            changes.insert(kind.key(&number.to_be_bytes()), Some(encoded));
             self.checkpointed = number + 1;
         }
         self.done.is_empty() && new.next().is_none()
@@ -355,7 +355,7 @@ impl Outbox {
     pub(crate) fn records(&self, kind: record::Kind, changes: &mut Changes) {
         for (number, item) in &self.items {
             let encoded = encode(&item.body, self.refusal(*number));
-            changes.insert(record::outbox_key(kind, *number), Some(encoded));
+            changes.insert(kind.key(&number.to_be_bytes()), Some(encoded));
         }
     }
 }

@@ -41,7 +41,7 @@ impl Receipt {
 
     pub(super) fn decode(record: &ReceiptRecord) -> Self {
         Self {
-            message: MessageId::decode(record.message.unwrap_or_default()),
+            message: MessageId::from(record.message.unwrap_or_default()),
             client: record.client.as_str().into(),
             kind: record.kind(),
             at_ms: record.at_ms,

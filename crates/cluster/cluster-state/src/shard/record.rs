@@ -41,6 +41,11 @@ impl Kind {
         self.as_str().as_bytes()[0]
     }
 
+    /// The key of a record of this kind.
+    pub(crate) fn key(self, rest: &[u8]) -> Vec<u8> {
+        [&[self.letter()][..], rest].concat()
+    }
+
     pub(crate) fn of_key(key: &[u8]) -> Option<Self> {
         Self::from_word(std::str::from_utf8(key.get(..1)?).ok()?)
     }
@@ -93,16 +98,11 @@ pub(crate) fn split_message(key: &[u8]) -> Result<MessageId, RestoreError> {
     let Some((index, command)) = rest.split_first_chunk() else {
         return Err(fault(key, "the key is too short"));
     };
+    let command = <[u8; 4]>::try_from(command).map_err(|_| fault(key, "no valid position in the key"))?;
     Ok(MessageId {
         index: u64::from_be_bytes(*index),
-        command: u32::from_be_bytes(four_bytes(key, command)?),
+        command: u32::from_be_bytes(command),
     })
-}
-
-pub(crate) fn outbox_key(kind: Kind, number: u64) -> Vec<u8> {
-    let mut key = vec![kind.letter()];
-    key.extend_from_slice(&number.to_be_bytes());
-    key
 }
 
 /// Decodes the number at the end of a key.
@@ -111,10 +111,4 @@ pub(crate) fn number(key: &[u8], bytes: &[u8]) -> Result<u64, RestoreError> {
         .try_into()
         .map(u64::from_be_bytes)
         .map_err(|_| fault(key, "no valid number in the key"))
-}
-
-fn four_bytes(key: &[u8], bytes: &[u8]) -> Result<[u8; 4], RestoreError> {
-    bytes
-        .try_into()
-        .map_err(|_| fault(key, "no valid position in the key"))
 }

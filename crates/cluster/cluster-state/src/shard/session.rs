@@ -16,7 +16,7 @@ use prost::Message;
 use super::MessageId;
 use super::fair_share::Holders;
 use super::queue::Queue;
-use super::record;
+use super::record::{Kind, client_key};
 use super::small_map::SmallMap;
 use super::will::StoredWill;
 use crate::encoding::Changes;
@@ -282,15 +282,10 @@ impl StoredSession {
         let is_complete = self.queue.take_dirty(client, max, changes);
         let dirty = std::mem::take(&mut self.dirty);
         if dirty.session {
-            changes.insert(
-                record::client_key(record::Kind::Session, client, &[]),
-                Some(self.encode_session()),
-            );
+            let key = client_key(Kind::Session, client, &[]);
+            changes.insert(key, Some(self.encode_session()));
         }
-        changes.insert(
-            record::client_key(record::Kind::Queue, client, &[]),
-            Some(self.encode_queue()),
-        );
+        changes.insert(client_key(Kind::Queue, client, &[]), Some(self.encode_queue()));
         for filter in dirty.filters.keys() {
             let options = self.subscriptions.get(filter);
             changes.insert(subscription_key(client, filter), options.map(encode_options));
@@ -302,14 +297,9 @@ impl StoredSession {
     fn records(&self, client: &str, gone: bool, changes: &mut Changes) {
         let value = |value: &dyn Fn() -> Vec<u8>| if gone { None } else { Some(value()) };
         let session = || self.encode_session();
-        changes.insert(
-            record::client_key(record::Kind::Session, client, &[]),
-            value(&session),
-        );
-        changes.insert(
-            record::client_key(record::Kind::Queue, client, &[]),
-            value(&|| self.encode_queue()),
-        );
+        changes.insert(client_key(Kind::Session, client, &[]), value(&session));
+        let queue = || self.encode_queue();
+        changes.insert(client_key(Kind::Queue, client, &[]), value(&queue));
         for (filter, options) in self.subscriptions.iter() {
             changes.insert(
                 subscription_key(client, filter),
@@ -329,7 +319,7 @@ impl StoredSession {
 }
 
 fn subscription_key(client: &str, filter: &str) -> Vec<u8> {
-    record::client_key(record::Kind::Subscription, client, filter.as_bytes())
+    client_key(Kind::Subscription, client, filter.as_bytes())
 }
 
 fn encode_options(options: &Options) -> Vec<u8> {

@@ -208,20 +208,17 @@ impl Timers {
         while changes.len() < max
             && let Some(id) = self.changed.pop_first()
         {
-            changes.insert(key_of(&id), self.by_id.get(&id).map(StoredTimer::encode));
+            let value = self.by_id.get(&id).map(StoredTimer::encode);
+            changes.insert(record::Kind::Timer.key(&id), value);
         }
         self.changed.is_empty()
     }
 
     pub(crate) fn records(&self, changes: &mut Changes) {
         for (id, timer) in &self.by_id {
-            changes.insert(key_of(id), Some(timer.encode()));
+            changes.insert(record::Kind::Timer.key(id), Some(timer.encode()));
         }
     }
-}
-
-fn key_of(id: &TimerId) -> Vec<u8> {
-    [&[record::Kind::Timer.letter()][..], id].concat()
 }
 
 impl ShardState {
@@ -438,7 +435,7 @@ impl ShardState {
             retain,
             tenant_key,
         } = record;
-        let message = MessageId::decode(message.unwrap_or_default());
+        let message = MessageId::from(message.unwrap_or_default());
         let Some(stored) = self.messages.get(message) else {
             return Err(fault(key, "the timer's message is missing"));
         };

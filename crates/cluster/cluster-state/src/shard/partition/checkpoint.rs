@@ -165,7 +165,7 @@ impl Partition {
     ) -> Result<(), RestoreError> {
         let mut refer = |reference: Option<MessageReference>| {
             let id = reference
-                .map(MessageId::decode)
+                .map(MessageId::from)
                 .filter(|id| messages.add_reference(*id));
             let found = id.and_then(|id| Some((id, messages.get(id)?.size)));
             found.ok_or_else(|| fault(key, "the record's message is missing"))
