@@ -2,6 +2,7 @@
 //! reads the whole state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use cluster_proto::Totals;
@@ -10,7 +11,6 @@ use super::deadlines::Due;
 use super::fair_share::Holders;
 use super::messages::size_of;
 use super::record::Kind;
-use super::session::StoredSession;
 use super::{MessageId, OutboxBody, ShardState};
 
 impl ShardState {
@@ -66,24 +66,17 @@ impl ShardState {
             .iter()
             .map(|(id, stored)| (id, stored.references))
             .collect();
-        require(references == counted, || {
-            format!("{references:?} references found, {counted:?} counted")
-        })
+        require_equal("references", &counted, &references)
     }
 
     fn check_deadlines(&self) -> Result<(), String> {
         let mut expected: BTreeSet<(u64, Due, Arc<str>)> = BTreeSet::new();
         for (client, _, session) in self.sessions.iter() {
-            let StoredSession {
-                will_due_ms,
-                expires_at_ms,
-                sweep,
-                ..
-            } = session;
+            let will_due_ms = session.will_due_ms;
             let deadlines = [
-                (*will_due_ms, Due::Will),
-                (*expires_at_ms, Due::Expiry),
-                (sweep.due_ms, Due::Sweep),
+                (will_due_ms, Due::Will),
+                (session.expires_at_ms, Due::Expiry),
+                (session.sweep.due_ms, Due::Sweep),
             ];
             for (at_ms, due) in deadlines {
                 expected.extend(at_ms.map(|at_ms| (at_ms, due, Arc::clone(client))));
@@ -131,9 +124,7 @@ impl ShardState {
         let expected: BTreeSet<_> = connected
             .map(|(client, _, session)| session.owner_key(client))
             .collect();
-        require(self.owners == expected, || {
-            format!("owners {:?}, expected {expected:?}", self.owners)
-        })?;
+        require_equal("owners", &self.owners, &expected)?;
         let mut epochs = BTreeSet::new();
         for (client, _, session) in self.sessions.iter() {
             let epoch = session.owner.epoch;
@@ -156,9 +147,7 @@ impl ShardState {
                 }
             }
         }
-        require(self.shares == shares, || {
-            format!("shares {:?}, expected {shares:?}", self.shares)
-        })?;
+        require_equal("shares", &self.shares, &shares)?;
         let mut found = BTreeMap::new();
         for (filter, subscribers) in self.filters.iter() {
             require(subscribers.iter().next().is_some(), || {
@@ -172,9 +161,7 @@ impl ShardState {
                 found.insert((filter.clone(), id), *options);
             }
         }
-        require(found == expected, || {
-            format!("filters {found:?}, expected {expected:?}")
-        })
+        require_equal("filters", &found, &expected)
     }
 
     fn check_announcements(&self) -> Result<(), String> {
@@ -191,17 +178,13 @@ impl ShardState {
             let filters = session.subscriptions.keys().map(|filter| filter.len() as u64);
             expected += session.will_bytes() + filters.sum::<u64>();
         }
-        require(self.pinned_bytes() == expected, || {
-            format!("{} pinned bytes, expected {expected}", self.pinned_bytes())
-        })
+        require_equal("pinned bytes", &self.pinned_bytes(), &expected)
     }
 
     fn check_long_queues(&self) -> Result<(), String> {
         let long = self.sessions.iter().filter(|(_, _, session)| session.is_long());
         let expected: BTreeSet<_> = long.map(|(_, id, _)| id).collect();
-        require(*self.sessions.long() == expected, || {
-            format!("long queues {:?}, expected {expected:?}", self.sessions.long())
-        })
+        require_equal("long queues", self.sessions.long(), &expected)
     }
 
     fn check_room(&self) -> Result<(), String> {
@@ -209,16 +192,9 @@ impl ShardState {
         for (client, ..) in self.sessions.iter().filter(|(.., session)| session.is_holder()) {
             holders.add(client);
         }
-        require(holders == *self.sessions.holders(), || {
-            format!("{:?} counted, expected {holders:?}", self.sessions.holders())
-        })?;
+        require_equal("holders", self.sessions.holders(), &holders)?;
         let bytes: u64 = self.messages.iter().map(|(_, stored)| stored.size).sum();
-        require(bytes == self.messages.bytes(), || {
-            format!(
-                "{} bytes of messages counted, expected {bytes}",
-                self.messages.bytes()
-            )
-        })
+        require_equal("bytes of messages", &self.messages.bytes(), &bytes)
     }
 
     fn check_totals(&self) -> Result<(), String> {
@@ -258,22 +234,22 @@ impl ShardState {
             *messages += 1;
             *bytes += size_of(publication);
         }
-        require(*self.retained.owners() == owners, || {
-            format!("owners {:?}, expected {owners:?}", self.retained.owners())
-        })?;
+        require_equal("owners", self.retained.owners(), &owners)?;
         let mut spaces: BTreeMap<Box<str>, u64> = BTreeMap::new();
         for (client, ..) in self.sessions.iter() {
             if let Some((space, _)) = client.split_once('/') {
                 *spaces.entry(space.into()).or_default() += 1;
             }
         }
-        require(*self.sessions.spaces() == spaces, || {
-            format!("spaces {:?}, expected {spaces:?}", self.sessions.spaces())
-        })?;
-        require(self.totals() == expected, || {
-            format!("totals {:?}, expected {expected:?}", self.totals())
-        })
+        require_equal("spaces", self.sessions.spaces(), &spaces)?;
+        require_equal("totals", &self.totals(), &expected)
     }
+}
+
+fn require_equal<T: PartialEq + Debug>(name: &str, found: &T, expected: &T) -> Result<(), String> {
+    require(found == expected, || {
+        format!("{name} {found:?}, expected {expected:?}")
+    })
 }
 
 pub(crate) fn require(holds: bool, rule: impl FnOnce() -> String) -> Result<(), String> {
