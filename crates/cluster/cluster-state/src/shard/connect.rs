@@ -351,16 +351,11 @@ impl ShardState {
         let Some(will) = &session.will else { return };
         if will.grace_s > 0 {
             self.start_grace(context, id);
-            return;
-        }
-        if will.delay_s > 0 {
+        } else if will.delay_s > 0 {
             session.will_due_ms = Some(after(context.now_ms, will.delay_s));
             self.deadlines.set(session.will_due_ms, Due::Will, client);
-            return;
-        }
-        let client = Arc::clone(client);
-        if let Some(will) = self.sessions.replace_will(id, None) {
-            self.publish_will(context, &client, will.decode(), effects);
+        } else {
+            self.will_due(context, id, effects);
         }
     }
 

@@ -137,9 +137,8 @@ impl ShardState {
         session.expiry_s = session.expiry_s.max(1);
         session.expires_at_ms = Some(context.now_ms);
         self.deadlines.set(session.expires_at_ms, Due::Expiry, client);
-        let client = Arc::clone(client);
-        if !is_in_grace && let Some(will) = self.take_will(id) {
-            self.publish_will(context, &client, will.decode(), effects);
+        if !is_in_grace {
+            self.will_due(context, id, effects);
         }
         self.sessions.session_changed(id);
     }

@@ -124,7 +124,8 @@ impl ShardState {
         answer::done()
     }
 
-    fn will_due(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
+    /// Removes a session's will, and publishes it.
+    pub(super) fn will_due(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
         let Some((client, _)) = self.sessions.entry(id) else {
             return;
         };
