@@ -154,19 +154,12 @@ impl ShardState {
         command: RestoreSession,
         effects: &mut Vec<Effect>,
     ) -> Outcome {
-        let RestoreSession {
-            backup,
-            client,
-            next_sequence,
-            sent_before,
-            ..
-        } = &command;
         if !is_valid(&command) {
             return Err(Reason::Malformed);
         }
         let subscriptions = parse_subscriptions(&command.subscriptions).ok_or(Reason::Malformed)?;
-        if let Some(id) = self.sessions.find(client) {
-            if self.is_of_backup(id, *backup) {
+        if let Some(id) = self.sessions.find(&command.client) {
+            if self.is_of_backup(id, command.backup) {
                 return Ok(self.subscribed(context, id, &subscriptions, vec![true]));
             }
             if self.may_merge(context, id, &command) {
@@ -192,12 +185,12 @@ impl ShardState {
             context.now_ms
         };
         let expires_at_ms = expires.then(|| after(start_ms, command.expires_in_s));
-        let mut queue = Queue::restore(*next_sequence, *sent_before, Vec::new());
+        let mut queue = Queue::restore(command.next_sequence, command.sent_before, Vec::new());
         if self.keeps_messages() {
             queue.restore_gap(0, command.missed_at_end);
         }
         let session = StoredSession {
-            owner: backup_owner(*backup, self.last_epoch),
+            owner: backup_owner(command.backup, self.last_epoch),
             user: command.user.as_str().into(),
             restored_backup: once::backup_of(context, &command),
             expiry_s: command.session_expiry_s,
@@ -211,7 +204,7 @@ impl ShardState {
             queue,
             ..StoredSession::default()
         };
-        let client: Arc<str> = client.as_str().into();
+        let client: Arc<str> = command.client.as_str().into();
         self.deadlines.set(expires_at_ms, Due::Expiry, &client);
         let id = self.sessions.insert(client, session);
         self.totals.sessions += 1;

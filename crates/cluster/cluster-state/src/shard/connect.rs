@@ -115,7 +115,7 @@ impl ShardState {
         self.sessions.session_changed(id);
         self.await_acknowledgements(context, id, 0);
         if let Some(event) = event {
-            self.report_presence(event, effects);
+            self.put_in_outbox(OutboxBody::Presence(event), "", effects);
         }
         Ok(answer::of(Response::Connected(response)))
     }
@@ -142,17 +142,11 @@ impl ShardState {
         if !session.connected {
             return None;
         }
-        let Owner {
-            node,
-            incarnation,
-            epoch,
-            ..
-        } = session.owner;
         effects.push(Effect::OwnerLost {
             client: Arc::clone(client),
-            node,
-            incarnation,
-            epoch,
+            node: session.owner.node,
+            incarnation: session.owner.incarnation,
+            epoch: session.owner.epoch,
         });
         Some(session.owner)
     }

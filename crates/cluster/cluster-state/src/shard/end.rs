@@ -87,15 +87,9 @@ impl ShardState {
             return;
         };
         self.count_dropped(id, DropReason::SessionEnded, session.queue.len(), effects);
-        let tracked: Vec<_> = session.queue.tracked_in(0..u64::MAX).collect();
-        for (_, delivery) in tracked {
-            self.report(
-                context,
-                id,
-                delivery.message(),
-                ReceiptKind::SessionEnded,
-                effects,
-            );
+        let tracked = session.queue.tracked_in(0..u64::MAX);
+        for message in Vec::from_iter(tracked.map(|(_, delivery)| delivery.message())) {
+            self.report(context, id, message, ReceiptKind::SessionEnded, effects);
         }
         let Some((client, session)) = self.sessions.remove(id) else {
             return;
@@ -179,15 +173,9 @@ impl ShardState {
         };
         self.hand_over(id, 0..last + 1, |_| true, effects);
         let queued = self.totals.queued_messages;
-        for (sequence, delivery) in &deliveries {
-            self.finish(
-                context,
-                id,
-                *sequence,
-                delivery.message(),
-                ReceiptKind::SessionEnded,
-                effects,
-            );
+        for (sequence, delivery) in deliveries {
+            let message = delivery.message();
+            self.finish(context, id, sequence, message, ReceiptKind::SessionEnded, effects);
         }
         let dropped = queued - self.totals.queued_messages;
         self.count_dropped(id, DropReason::SessionEnded, dropped, effects);

@@ -92,8 +92,13 @@ impl Messages {
         self.bytes
     }
 
-    fn store(&mut self, id: MessageId, stored: MessageInfo) {
-        self.bytes = self.bytes.saturating_add(stored.size);
+    fn store(&mut self, id: MessageId, size: u64, expires_at_ms: u64, references: u64) {
+        self.bytes = self.bytes.saturating_add(size);
+        let stored = MessageInfo {
+            size,
+            expires_at_ms,
+            references,
+        };
         self.stored.insert(id, stored);
     }
 
@@ -109,23 +114,13 @@ impl Messages {
         references: u64,
         effects: &mut Vec<Effect>,
     ) {
-        let stored = MessageInfo {
-            size: size_of(&publication),
-            expires_at_ms: publication.expires_at_ms,
-            references,
-        };
-        self.store(id, stored);
+        self.store(id, size_of(&publication), publication.expires_at_ms, references);
         effects.push(Effect::MessageStored { id, publication });
     }
 
     /// Adds a message with one reference, whose body is made of other messages' bodies.
     pub(crate) fn insert_joined(&mut self, id: MessageId, size: u64) {
-        let stored = MessageInfo {
-            size,
-            expires_at_ms: 0,
-            references: 1,
-        };
-        self.store(id, stored);
+        self.store(id, size, 0, 1);
     }
 
     /// Counts a message for a tenant until it is released.
@@ -185,12 +180,7 @@ impl Messages {
     /// Adds a message from a checkpoint. Its references are counted while the other records are
     /// restored.
     pub(crate) fn restore(&mut self, id: MessageId, record: &MessageRecord) {
-        let stored = MessageInfo {
-            size: record.size,
-            expires_at_ms: record.expires_at_ms,
-            references: 0,
-        };
-        self.store(id, stored);
+        self.store(id, record.size, record.expires_at_ms, 0);
         self.checkpointed = self.checkpointed.max(id);
     }
 

@@ -91,23 +91,21 @@ impl Origins {
             .as_ref()
             .is_some_and(|applied| origin.sequence <= applied.sequence);
         let mut applied = same_series.unwrap_or_else(|| NodeProgress::new(origin));
-        if repeated {
+        let kind = if repeated {
             self.entry = CurrentEntry::Repeated(origin.sequence);
+            EntryKind::Repeated
         } else {
             self.entry = CurrentEntry::New;
             applied.sequence = origin.sequence;
             let oldest = (origin.sequence.saturating_sub(ANSWERED_MAX - 1), 0);
             applied.answers.extract_if(..oldest, |_, _| true).for_each(drop);
-        }
+            EntryKind::New
+        };
         self.nodes.push(applied);
         if self.nodes.len() > nodes_max {
             self.nodes.remove(0);
         }
-        if repeated {
-            EntryKind::Repeated
-        } else {
-            EntryKind::New
-        }
+        kind
     }
 
     fn is_gap(&self, place: Option<usize>, origin: &Origin) -> bool {
@@ -116,14 +114,6 @@ impl Origins {
             Some(known) if known.series > origin.series => true,
             Some(known) if known.series == origin.series => origin.sequence > known.sequence + 1,
             _ => origin.sequence != 1,
-        }
-    }
-
-    /// The sequence of the current entry, if it is repeated.
-    fn repeated(&self) -> Option<u64> {
-        match self.entry {
-            CurrentEntry::Repeated(sequence) => Some(sequence),
-            _ => None,
         }
     }
 
@@ -251,7 +241,9 @@ impl ShardState {
 
     /// The previous answer to a command, if its entry was applied before.
     pub(super) fn repeated(&self, context: &ApplyContext, command: &Command) -> Option<ShardResponse> {
-        let sequence = self.origins.repeated()?;
+        let CurrentEntry::Repeated(sequence) = self.origins.entry else {
+            return None;
+        };
         Some(match self.origins.answer(sequence, context.command) {
             Some(ShardResponse {
                 response: Some(Response::Connected(first)),

@@ -68,11 +68,7 @@ impl ShardState {
             ..PresenceEvent::default()
         };
         self.sessions.session_changed(id);
-        self.report_presence(Box::new(event), effects);
-    }
-
-    /// Puts an event into the outbox. The client's own messages do not wait for it.
-    pub(super) fn report_presence(&mut self, event: Box<PresenceEvent>, effects: &mut Vec<Effect>) {
-        self.put_in_outbox(OutboxBody::Presence(event), "", effects);
+        // The client's own messages do not wait for the event.
+        self.put_in_outbox(OutboxBody::Presence(Box::new(event)), "", effects);
     }
 }

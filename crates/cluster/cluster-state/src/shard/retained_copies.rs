@@ -77,9 +77,10 @@ impl ShardState {
             messages.push((message, *self.messages.get(message).ok_or(Reason::NoBody)?));
         }
         let bytes = messages.iter().map(|(_, stored)| stored.size).sum();
+        let count = messages.len() as u64;
         // An empty queue takes one message of any size.
-        let is_only_one = session.queue.len() == 0 && messages.len() == 1;
-        if is_only_one || session.has_room(messages.len() as u64, bytes) {
+        let is_only_one = session.queue.len() == 0 && count == 1;
+        if is_only_one || session.limits.has_room(&session.queue, count, bytes) {
             Ok((id, options.subscription_id, messages))
         } else {
             Err(Reason::QueueFull)

@@ -161,11 +161,6 @@ impl StoredSession {
         self.connected || (!self.is_only_will() && self.expires_at_ms.is_none_or(|at| at > now_ms))
     }
 
-    /// Whether the queue has room for this many messages with this size in total.
-    pub(crate) fn has_room(&self, messages: u64, bytes: u64) -> bool {
-        self.limits.has_room(&self.queue, messages, bytes)
-    }
-
     /// The limits for a new delivery. Sent deliveries cannot be dropped, so up to `window` of them
     /// come on top of the message limit. With a limit of 100 and a window of 10, a connected client
     /// may have 110. After a disconnect, the queue keeps only the extra room that it uses.

@@ -428,21 +428,15 @@ impl ShardState {
 
     pub(super) fn restore_timer(&mut self, key: &[u8], record: TimerRecord) -> Result<(), RestoreError> {
         let id = TimerId::try_from(&key[1..]).map_err(|_| fault(key, "invalid timer id"))?;
-        let TimerRecord {
-            message,
-            due_ms,
-            owner,
-            retain,
-            tenant_key,
-        } = record;
-        let message = MessageId::from(message.unwrap_or_default());
+        let message = MessageId::from(record.message.unwrap_or_default());
         let Some(stored) = self.messages.get(message) else {
             return Err(fault(key, "the timer's message is missing"));
         };
+        let (due_ms, owner, retain) = (record.due_ms, record.owner, record.retain);
         self.timers.insert(
             PendingTimer { due_ms, message, id },
             Account { owner, retain },
-            TenantKey(tenant_key),
+            TenantKey(record.tenant_key),
             stored.size,
         );
         self.messages.add_reference(message);

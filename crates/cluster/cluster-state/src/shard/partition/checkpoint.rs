@@ -182,13 +182,10 @@ impl Partition {
         }
         let record: BlockRecord = decode(key, value)?;
         let (message, bytes) = refer(record.message)?;
+        let block = Block::new(message, offset, record.count, bytes, record.first_ms);
         self.blocks.insert(Block {
-            message,
-            first: offset,
-            count: record.count,
-            bytes,
-            first_ms: record.first_ms,
             last_ms: record.last_ms,
+            ..block
         });
         Ok(())
     }

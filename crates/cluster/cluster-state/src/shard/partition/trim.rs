@@ -52,7 +52,8 @@ impl Partition {
             }
             left -= 1;
         }
-        if self.bytes() <= bytes_max || left == 0 && !self.is_oldest_needed() {
+        let is_oldest_needed = || self.blocks.at(0).is_some_and(|block| self.is_needed(&block));
+        if self.bytes() <= bytes_max || left == 0 && !is_oldest_needed() {
             return;
         }
         // Half of the limit is reserved for the backlog, however large the dead letters are.
@@ -136,13 +137,6 @@ impl Partition {
             .take(TRIMMED_MAX)
             .take_while(|block| block.last_ms < before_ms)
             .any(|block| !self.is_needed(&block))
-    }
-
-    fn is_oldest_needed(&self) -> bool {
-        self.blocks
-            .from(0)
-            .next()
-            .is_some_and(|block| self.is_needed(block))
     }
 
     /// Deletes a block. Returns the number of its messages that a group had not finished.
