@@ -76,9 +76,12 @@ impl Streams {
             let numbers: Offsets = (page.next..end)
                 .filter(|number| removal.selects(*number))
                 .collect();
-            removal.count += self
-                .append(stream, partition, vec![discard_command(stream.id, &numbers)])
-                .await?;
+            let take = TakeDeadLetters {
+                numbers: numbers.encode(),
+                has_moved_keys: false,
+            };
+            let command = Action::TakeDeadLetters(take).command(stream.id, 0, None);
+            removal.count += self.append(stream, partition, vec![command]).await?;
             removal.advance(end);
             return Ok(());
         }
@@ -203,14 +206,6 @@ impl Streams {
         }
         commands
     }
-}
-
-fn discard_command(stream: u64, numbers: &Offsets) -> ShardCommand {
-    let take = TakeDeadLetters {
-        numbers: numbers.encode(),
-        has_moved_keys: false,
-    };
-    Action::TakeDeadLetters(take).command(stream, 0, None)
 }
 
 /// Divides (detail, record) pairs into storage blocks. `size` gives the stored bytes of a detail.

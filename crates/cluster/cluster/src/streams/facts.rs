@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream, TrimOrder};
+use cluster_proto::{AskStreams, NodeStreams, PartitionFacts, Stream};
 use cluster_state::{Partition, ShardState};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -41,19 +41,6 @@ pub(super) struct Samples {
     busy: Mutex<Vec<u64>>,
 }
 
-/// The facts of a partition. Listing its blocks takes time, and is done only if a limit may apply.
-fn facts_with_order(partition: &Partition, may_be_trimmed: bool) -> PartitionFacts {
-    let order = if may_be_trimmed {
-        partition.trim_order()
-    } else {
-        TrimOrder::default()
-    };
-    PartitionFacts {
-        trim_order: Some(order),
-        ..partition.facts()
-    }
-}
-
 impl Streams {
     /// The facts of this node's replicas.
     pub fn local_facts(&self) -> NodeStreams {
@@ -63,10 +50,13 @@ impl Streams {
         let limited = streams.iter().filter(|stream| stream.bytes_max > 0);
         let limited: BTreeSet<u64> = limited.map(|stream| stream.id).collect();
         let facts_of = |partition: &Partition| {
-            facts_with_order(
-                partition,
-                is_above_budget || limited.contains(&partition.plan().stream),
-            )
+            // Listing the blocks takes time, and is done only if a limit may apply.
+            let may_be_trimmed = is_above_budget || limited.contains(&partition.plan().stream);
+            let order = may_be_trimmed.then(|| partition.trim_order());
+            PartitionFacts {
+                trim_order: Some(order.unwrap_or_default()),
+                ..partition.facts()
+            }
         };
         let mut partitions = Vec::new();
         for slot in &self.shards.slots {

@@ -132,7 +132,7 @@ impl KeyedMessages {
 
     /// Lists a member for the next `assign` if it has offers and room.
     pub(super) fn note_room(&mut self, member: &Member) {
-        if has_offer_and_room(member) {
+        if member.room() > 0 && !member.keys.offers.is_empty() {
             self.ready_members.insert(member.in_roster.index);
         }
     }
@@ -289,10 +289,6 @@ impl KeyedMessages {
             declined.add(offset);
         }
     }
-}
-
-fn has_offer_and_room(member: &Member) -> bool {
-    member.room() > 0 && !member.keys.offers.is_empty()
 }
 
 /// The member for a message whose key has been declined by its usual member.
