@@ -354,6 +354,9 @@ pub struct UserRecord {
     pub hashes: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The `request` that last changed the hashes. 0 if that was before protocol 10.
+    #[prost(fixed64, tag = "3")]
+    pub password_stamp: u64,
 }
 /// Key `r`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

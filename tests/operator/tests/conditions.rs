@@ -170,3 +170,22 @@ async fn ctl_counts_the_clients_and_messages_that_a_change_harms() -> Result<()>
     )?;
     Ok(())
 }
+
+#[test]
+fn the_tag_of_a_user_follows_its_password_and_reveals_nothing_of_it() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let api = Api::at(broker.admin_addr());
+    let import = |filler: &str| -> Result<Value> {
+        let hash = format!("$2b$04${}", filler.repeat(53));
+        api.post(
+            "/api/v1/import/users",
+            &json!([{"name": "anna", "password_hash": hash}]),
+        )?;
+        Ok(api.get("/api/v1/users/anna")?["etag"].clone())
+    };
+    let first = import(".")?;
+    assert_eq!(import(".")?, first);
+    assert_ne!(import("O")?, first);
+    assert_ne!(import(".")?, first, "a tag must not follow from the hash");
+    Ok(())
+}

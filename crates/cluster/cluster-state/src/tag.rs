@@ -1,8 +1,8 @@
 //! Tags: hashes of the objects that operators change. A command with `if_tag` takes effect only if
 //! its object has that tag. The API shows them as entity tags (RFC 9110 section 8.8.3).
 //!
-//! A tag follows from the content, so all replicas agree on it and nothing more is stored. Log
-//! entries contain tags, so the fields of a tag may change only with a new protocol.
+//! A tag follows from the content, so all replicas agree on it. Log entries contain tags,
+//! so the fields of a tag may change only with a new protocol.
 
 use cluster_proto::{Ban, Publication, Stream};
 
@@ -27,22 +27,20 @@ pub fn of_rules(text: Option<&str>) -> u64 {
     text.map_or(ABSENT, |text| hash(&[], [text]))
 }
 
-/// The tag of a user with its groups and claims. Of a password, it covers the salt and not the
+/// The tag of a user with its groups and claims. Of a password, it covers the stamp and not the
 /// hash, since readers of the tag could otherwise test guesses.
 pub fn of_user(state: &AccessState, name: &str) -> u64 {
     let Some(user) = state.users().get(name) else {
         return ABSENT;
     };
-    let hashes = user.hashes().unwrap_or_default().split(' ');
-    let salts = hashes.map(|one| one.rsplit_once('$').map_or("", |(salt, _)| salt));
-    let mut parts = vec![hash(&[], salts), hash(&[], user.groups())];
+    let mut parts = vec![hash(&[user.password_stamp], user.groups())];
     for claim in state.claims().of(name) {
         let values = claim.to_vec().into_iter();
         parts.push(hash(&[], [claim.name()]));
         parts.extend(values.map(|(value, since_ms)| hash(&[since_ms], [claim.name(), &value])));
     }
     // The order of claims may differ between a replica and one that has restored a snapshot.
-    parts[2..].sort_unstable();
+    parts[1..].sort_unstable();
     hash(&parts, [name])
 }
 

@@ -94,7 +94,8 @@ impl AccessState {
             Some(&USER) => {
                 let user: UserRecord = decode(key, value)?;
                 let groups = user.groups.iter().map(String::as_str);
-                self.users.insert(name_of(key)?, &user.hashes, groups);
+                self.users
+                    .insert(name_of(key)?, &user.hashes, user.password_stamp, groups);
             }
             Some(&CLAIM_VALUE) => {
                 let value: ClaimValue = decode(key, value)?;

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 
 use cluster_proto::{ChangeAccess, EarlierRules, RulesRecord};
 
+use crate::protocol::CONDITIONS;
 use crate::{MetaEffect, tag};
 pub use bans::{Bans, outlasts};
 pub use claim_values::{ClaimValues, fits_level};
@@ -119,6 +120,7 @@ impl AccessState {
     pub(crate) fn change(
         &mut self,
         command: ChangeAccess,
+        protocol: u32,
         effects: &mut Vec<MetaEffect>,
     ) -> Result<(), &'static str> {
         if self.has_accepted(command.request) {
@@ -126,10 +128,15 @@ impl AccessState {
         }
         self.check(&command)?;
         effects.push(self.effect_of(&command));
+        let stamp = if protocol >= CONDITIONS {
+            command.request
+        } else {
+            0
+        };
         for change in command.users {
             self.has_passwords |= !change.hashes().is_empty();
             self.users.claims.change(&change, command.now_ms);
-            self.users.change(change);
+            self.users.change(change, stamp);
         }
         for name in &command.removed_users {
             self.users.claims.delete(name, |_| true);

@@ -18,6 +18,8 @@ const CLAIM_RECORD: Size = Size::new(200, 400);
 #[derive(Default)]
 pub struct User {
     hashes: Box<str>,
+    /// A random number that changes with the hashes, and reveals nothing of them.
+    pub(crate) password_stamp: u64,
     /// The user's groups, sorted. All members of a group share one allocation of its name.
     groups: Box<[Arc<str>]>,
     revision: u64,
@@ -43,6 +45,7 @@ impl User {
     pub(super) fn record(&self) -> UserRecord {
         UserRecord {
             hashes: self.hashes.to_string(),
+            password_stamp: self.password_stamp,
             groups: self.groups().map(str::to_owned).collect(),
         }
     }
@@ -140,14 +143,23 @@ impl Users {
         Ok(())
     }
 
-    pub(super) fn change(&mut self, change: UserChange) {
+    /// Adds or changes a user. New hashes get the `stamp`.
+    pub(super) fn change(&mut self, change: UserChange, stamp: u64) {
         let old = self.remove(&change.name).unwrap_or_default();
         let hashes = change.hashes.as_deref().unwrap_or(&old.hashes);
-        self.insert(&change.name, hashes, changed_groups(Some(&old), &change));
+        let is_same = hashes == &*old.hashes;
+        let stamp = if is_same { old.password_stamp } else { stamp };
+        self.insert(&change.name, hashes, stamp, changed_groups(Some(&old), &change));
     }
 
     /// Adds a user that does not exist.
-    pub(super) fn insert<'a>(&mut self, name: &str, hashes: &str, groups: impl IntoIterator<Item = &'a str>) {
+    pub(super) fn insert<'a>(
+        &mut self,
+        name: &str,
+        hashes: &str,
+        password_stamp: u64,
+        groups: impl IntoIterator<Item = &'a str>,
+    ) {
         let join = |group: &str| {
             let entry = self.group_sizes.entry(group.into());
             let shared = Arc::clone(entry.key());
@@ -158,6 +170,7 @@ impl Users {
         let user = User {
             revision: self.last_revision,
             hashes: hashes.into(),
+            password_stamp,
             groups: groups.into_iter().map(join).collect(),
         };
         self.by_name.insert(name.into(), user);

@@ -143,7 +143,10 @@ impl MetaState {
             }
             Some(Command::ChangeStream(change)) => self.change_stream(change, effects),
             Some(Command::ChangeAccess(change)) => {
-                self.restore_once(change.line, |state| state.access.change(change, effects))
+                let protocol = self.protocol();
+                self.restore_once(change.line, |state| {
+                    state.access.change(change, protocol, effects)
+                })
             }
             None => Err("the command is empty"),
         };
