@@ -99,11 +99,20 @@ fn a_change_of_any_kind_of_object_needs_the_state_that_it_names() -> Result<()> 
         let first = if_match()?;
         check(&first, &object.change, true)?;
         let second = if_match()?;
-        check(&first, &object.change, false)?;
+        // A shard tells a repetition by its result.
+        let is_retained = path.starts_with("retained");
+        check(&first, &object.change, is_retained)?;
+        if is_retained {
+            check(&first, &object.create, false)?;
+        }
         check(&first, &object.delete, false)?;
         assert_eq!(if_match()?, second, "{path}");
         check(&second, &object.delete, true)?;
         check(&second, &object.change, false)?;
+        if is_retained {
+            check(&second, &object.delete, true)?;
+            check("If-Match: *", &object.delete, false)?;
+        }
     }
     Ok(())
 }

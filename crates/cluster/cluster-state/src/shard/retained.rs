@@ -415,8 +415,9 @@ impl ShardState {
             command.source_gaps.as_deref(),
             SourceCommand::Retain,
         );
-        let present_tag = || present.map_or(tag::ABSENT, |one| tag::of_retained(one));
-        let has_changed = command.if_tag.is_some() && !tag::holds(command.if_tag, present_tag());
+        let has_changed = command
+            .if_tag
+            .is_some_and(|tag| !permits(tag, present.map(|one| &**one), &publication));
         if has_changed || (command.only_if_missing && present.is_some()) {
             return Ok(answer::existed(vec![true]));
         }
@@ -436,6 +437,18 @@ impl ShardState {
         }
         Ok(answer::done())
     }
+}
+
+/// Whether the condition of a change holds. A change of one version also succeeds if the topic
+/// already has its result, since it may be a repetition (RFC 9110 section 13.1.1).
+fn permits(if_tag: u64, present: Option<&Publication>, new: &Publication) -> bool {
+    let present_tag = present.map_or(tag::ABSENT, tag::of_retained);
+    let is_done = if new.payload.is_empty() {
+        present.is_none()
+    } else {
+        present_tag == tag::of_retained(new)
+    };
+    tag::holds(Some(if_tag), present_tag) || (if_tag > tag::ANY && is_done)
 }
 
 /// Whether a requeued dead letter, or a will that has waited, would replace a later value.
