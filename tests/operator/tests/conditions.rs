@@ -143,6 +143,21 @@ fn a_condition_that_cannot_be_decided_is_refused() -> Result<()> {
 }
 
 #[test]
+fn the_tree_shows_no_tag_for_its_parts_of_messages() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let api = Api::at(broker.admin_addr());
+    api.post(
+        "/api/v1/retained",
+        &json!({"topic": "t", "payload": "x".repeat(5000)}),
+    )?;
+    assert_eq!(
+        api.get("/api/v1/retained/tree")?["items"][0]["message"]["etag"],
+        ""
+    );
+    Ok(())
+}
+
+#[test]
 fn an_import_names_the_users_that_cannot_log_in() -> Result<()> {
     let broker = Broker::with_config("")?;
     let rows = json!([{"name": "anna", "password": "secret"}, {"name": "bob", "password": ""}]);

@@ -90,7 +90,8 @@ pub struct RetainedView {
     pub stored_at_ms: Option<u64>,
     /// The shard that stores the message.
     pub shard: u32,
-    /// The tag for `If-Match`. It changes with the payload, properties, QoS and publisher.
+    /// The tag for `If-Match`. It changes with the payload, properties, QoS and publisher. Empty in
+    /// the tree.
     #[serde(default)]
     pub etag: String,
 }

@@ -97,6 +97,8 @@ fn view(operator: &Operator, entry: LevelEntry) -> TreeEntry {
         let topic = entry.topic.clone();
         let mut view = retained_view(operator, &Publication { topic, ..message }, false);
         view.message.bytes = entry.payload_bytes;
+        // The entry has only a part of the message, whose tag would never match.
+        view.etag.clear();
         view
     });
     TreeEntry {
