@@ -13,7 +13,7 @@
 //! | `=> 200 Type: "Text."` | success. Type and text are optional, and raw content is in brackets |
 //! | `, 404, 422 Type: "Text."` | further responses. The document adds those that all routes have |
 //!
-//! A row with 412 takes `If-Match` and `If-None-Match`: its handler has a `Condition`.
+//! A row with 412 takes `If-Match` and `If-None-Match`: its handler has a `Condition`, or `Conditional` lists.
 //!
 //! Each row becomes a function that takes the parts of the request, and returns its [`Call`].
 

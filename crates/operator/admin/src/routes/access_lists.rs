@@ -29,6 +29,7 @@ use tracing::{info, warn};
 
 pub(super) use bans::ban_view;
 
+use super::conditions::Condition;
 use super::warned::Warned;
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
@@ -52,6 +53,21 @@ pub(crate) struct Lists {
     /// Path of this node's rules file.
     rules_file: Option<String>,
     around: Surroundings,
+    /// The condition of the change that is committed.
+    if_tag: Option<u64>,
+}
+
+/// Extractor for the lists of a handler whose change has the condition of the request.
+pub(crate) struct Conditional(Lists);
+
+impl FromRequestParts<NodeCell> for Conditional {
+    type Rejection = AdminError;
+
+    async fn from_request_parts(parts: &mut Parts, cell: &NodeCell) -> Result<Self, AdminError> {
+        let lists = Lists::from_request_parts(parts, cell).await?;
+        let Condition(if_tag) = Condition::from_request_parts(parts, cell).await?;
+        Ok(Self(Lists { if_tag, ..lists }))
+    }
 }
 
 impl FromRequestParts<NodeCell> for Lists {
@@ -81,6 +97,7 @@ impl FromRequestParts<NodeCell> for Lists {
         Ok(Self {
             cluster,
             around,
+            if_tag: None,
             rules_file: rules_file.map(|path| path.display().to_string()),
         })
     }
@@ -122,7 +139,10 @@ impl Lists {
     }
 
     /// Like `commit`. With `force`, objections become warnings.
-    async fn commit_with(&self, change: ChangeAccess, force: bool) -> Changed {
+    async fn commit_with(&self, mut change: ChangeAccess, force: bool) -> Changed {
+        change.if_tag = self.if_tag;
+        // A caller that names the present ban means to replace it.
+        change.keeps_longer_bans &= self.if_tag.is_none();
         let (change, Review { objections, warnings }) = self.review(change).await?;
         if !force {
             refuse_objections(&objections)?;

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{ErrorResponse, NoContent, Response};
 use bytes::Bytes;
 
-use super::access_lists::Lists;
+use super::access_lists::{Conditional, Lists};
 use super::conditions::{Condition, Tagged};
 use super::saved::Lines;
 use super::warned::Warned;
@@ -80,6 +80,7 @@ arguments! {
     for<T> (ConnectInfo<T>) => Rest;
     (Result<Bytes, BytesRejection>) => Rest;
     (Condition) => Rest;
+    (Conditional) => Rest;
     (HeaderMap) => Rest;
     (Lines) => Rest;
     (Lists) => Rest;

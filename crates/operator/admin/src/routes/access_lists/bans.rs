@@ -10,10 +10,10 @@ use cluster::proto::{Ban, BanKind, ChangeAccess, SessionQuery, has_part};
 use cluster::{ClusterClock, DIGEST_PREFIX, shown_user, tag};
 use tracing::info;
 
-use super::{Changed, Lists, invalid, page};
+use super::{Changed, Conditional, Lists, invalid, page};
 use crate::http::{Json, Query};
 use crate::node::ThisNode;
-use crate::routes::conditions::{Condition, etag};
+use crate::routes::conditions::etag;
 
 /// The time for which a ban may wait for the search of its clients.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -43,8 +43,7 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
 
 pub(crate) async fn ban(
     this: ThisNode,
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Query(query): Query<BanQuery>,
     Json(mut request): Json<BanRequest>,
 ) -> Changed {
@@ -58,9 +57,7 @@ pub(crate) async fn ban(
     let mut changed = lists
         .commit(ChangeAccess {
             bans,
-            // A caller that names the present ban means to replace it.
-            keeps_longer_bans: !query.replace && if_tag.is_none(),
-            if_tag,
+            keeps_longer_bans: !query.replace,
             ..ChangeAccess::default()
         })
         .await?;
@@ -112,8 +109,7 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
 }
 
 pub(crate) async fn lift_ban(
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Query(mut request): Query<BanRequest>,
 ) -> Changed {
     if request.kind.eq_ignore_ascii_case("user") {
@@ -124,7 +120,6 @@ pub(crate) async fn lift_ban(
     let mut changed = lists
         .commit(ChangeAccess {
             lifted_bans,
-            if_tag,
             ..ChangeAccess::default()
         })
         .await?;

@@ -49,7 +49,7 @@ pub(crate) async fn retire(
         // Removing the user closes the connection, which would publish the will.
         let discarded = sessions.discard_will(&client).await;
         discarded.map_err(AdminError::unavailable)?;
-        notes = users::remove(&lists, user, false, None).await?.0;
+        notes = users::remove(&lists, user, false).await?.0;
     }
     // The device may have reconnected with a new will.
     let discarded = sessions.discard_will(&client).await;

@@ -10,11 +10,11 @@ use cluster::proto::{ChangeAccess, EarlierRules, RulesChange};
 use cluster::tag;
 
 use super::preview::{self, Comparison};
-use super::{Changed, Lists, invalid, on_worker};
+use super::{Changed, Conditional, Lists, invalid, on_worker};
 use crate::error::AdminError;
 use crate::http::{Json, Reply};
 use crate::node::ThisNode;
-use crate::routes::conditions::{Condition, Tagged, etag};
+use crate::routes::conditions::{Tagged, etag};
 use crate::routes::saved::Lines;
 
 const STALE_FILE: &str = "this node has failed to load its changed files, so the previous version of the file \
@@ -47,20 +47,17 @@ pub(super) fn list(lists: &Lists) -> RulesView {
 }
 
 pub(crate) async fn set_rules(
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Lines(lines): Lines,
     Json(new): Json<NewRules>,
 ) -> Changed {
     let mut change = on_worker(move || change(Some(&new.items), new.revision)).await?;
     change.line = lines.first().copied();
-    change.if_tag = if_tag;
     lists.commit(change).await
 }
 
-pub(crate) async fn disable_rules(lists: Lists, Condition(if_tag): Condition) -> Changed {
-    let change = change(None, None).map_err(invalid)?;
-    lists.commit(ChangeAccess { if_tag, ..change }).await
+pub(crate) async fn disable_rules(Conditional(lists): Conditional) -> Changed {
+    lists.commit(change(None, None).map_err(invalid)?).await
 }
 
 pub(crate) async fn preview_rules(
@@ -124,8 +121,7 @@ pub(crate) async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
 }
 
 pub(crate) async fn roll_back_rules(
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Json(rollback): Json<RulesRollback>,
 ) -> Changed {
     let rules = lists.cluster.read_access(|state| {
@@ -142,7 +138,6 @@ pub(crate) async fn roll_back_rules(
     lists
         .commit(ChangeAccess {
             rules,
-            if_tag,
             ..ChangeAccess::default()
         })
         .await

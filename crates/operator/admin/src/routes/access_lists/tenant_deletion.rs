@@ -101,7 +101,7 @@ pub(crate) async fn delete_tenant(
     let operator = this.ready()?;
     let space = space_of(&operator, &name)?;
     if suspension(&lists, &name).is_none_or(|ban| ban.until_ms.is_some()) {
-        suspend(&lists, &name, "deleted".to_owned(), None).await?;
+        suspend(&lists, &name, "deleted".to_owned()).await?;
     }
     // Only the first and the last step revoke. The last one covers the tokens issued meanwhile.
     let is_first_step = !has_revoked_since_suspension(&lists, &name);

@@ -7,25 +7,23 @@ use broker::auth::revoked_tokens::{jwt_ban, revoked_ms};
 use cluster::proto::{Ban, BanKind, ChangeAccess};
 use tracing::info;
 
-use super::{Changed, Lists, invalid};
+use super::{Changed, Conditional, Lists, invalid};
 use crate::error::AdminError;
 use crate::http::Json;
 use crate::node::ThisNode;
-use crate::routes::conditions::Condition;
 use crate::routes::tenants::space_of;
 
 pub(crate) async fn suspend_tenant(
     this: ThisNode,
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Path(name): Path<String>,
     Json(request): Json<Suspend>,
 ) -> Changed {
     space_of(&this.operator()?, &name)?;
-    suspend(&lists, &name, request.reason, if_tag).await
+    suspend(&lists, &name, request.reason).await
 }
 
-pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String, if_tag: Option<u64>) -> Changed {
+pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String) -> Changed {
     let request = BanRequest {
         kind: bans::kind_name(BanKind::Tenant).to_owned(),
         value: tenant.to_owned(),
@@ -34,7 +32,6 @@ pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String, if_tag:
     };
     let change = ChangeAccess {
         bans: vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?],
-        if_tag,
         ..ChangeAccess::default()
     };
     let changed = lists.commit(change).await?;
@@ -42,11 +39,7 @@ pub(super) async fn suspend(lists: &Lists, tenant: &str, reason: String, if_tag:
     Ok(changed)
 }
 
-pub(crate) async fn resume_tenant(
-    lists: Lists,
-    Condition(if_tag): Condition,
-    Path(tenant): Path<String>,
-) -> Changed {
+pub(crate) async fn resume_tenant(Conditional(lists): Conditional, Path(tenant): Path<String>) -> Changed {
     let Some(suspension) = suspension(&lists, &tenant) else {
         return Err(AdminError::NotFound(format!(
             "the tenant {tenant:?} is not suspended"
@@ -60,7 +53,6 @@ pub(crate) async fn resume_tenant(
     }
     let change = ChangeAccess {
         lifted_bans: vec![suspension],
-        if_tag,
         ..ChangeAccess::default()
     };
     let mut changed = lists.commit(change).await?;

@@ -16,12 +16,11 @@ use cluster::{ClusterClock, Date};
 use futures_util::StreamExt;
 use serde_json::json;
 
-use super::{Lists, Warned, on_worker, permit_hashes};
+use super::{Conditional, Lists, Warned, on_worker, permit_hashes};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{BODY_BYTES_MAX, Json, Query, Reply};
 use crate::node::ThisNode;
-use crate::routes::conditions::Condition;
 use crate::routes::saved::Lines;
 
 /// Users or bans in one log entry. Applying them takes about a millisecond.
@@ -30,11 +29,10 @@ const ENTRIES_PER_BATCH: usize = 1000;
 const PASSWORDS_MAX: usize = 1000;
 
 pub(crate) async fn import_list(
-    lists: Lists,
+    Conditional(lists): Conditional,
     Path(list): Path<List>,
     Query(query): Query<ImportQuery>,
     Lines(lines): Lines,
-    Condition(if_tag): Condition,
     file: Result<Bytes, BytesRejection>,
 ) -> Result<Warned<Json<Imported>>, AdminError> {
     let file = body(list, file)?;
@@ -58,7 +56,6 @@ pub(crate) async fn import_list(
     let mut warnings = Vec::new();
     for (index, mut change) in changes.into_iter().enumerate() {
         change.line = lines.get(index).copied();
-        change.if_tag = if_tag;
         warnings.extend(without_login(&lists, &change));
         warnings.extend(lists.commit(change).await?.0);
     }

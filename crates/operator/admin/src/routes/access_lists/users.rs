@@ -14,9 +14,9 @@ use cluster::proto::{ChangeAccess, ClaimChange, has_part};
 use cluster::{shown_user, tag};
 use tracing::info;
 
-use super::super::conditions::{Condition, Tagged, etag};
+use super::super::conditions::{Tagged, etag};
 use super::super::warned::Warned;
-use super::{Changed, Lists, on_worker_for, page, permit_hashes, refuse_objections, timers};
+use super::{Changed, Conditional, Lists, on_worker_for, page, permit_hashes, refuse_objections, timers};
 use crate::access::{Granted, Peer};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply};
@@ -110,8 +110,7 @@ fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
 pub(crate) async fn add_user(
     scope: Scope,
     this: ThisNode,
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Json(user): Json<UserRequest>,
 ) -> Changed {
     check_tenants_user(&this, &scope, &user.name, &user)?;
@@ -126,14 +125,13 @@ pub(crate) async fn add_user(
         is_full,
         &format!("give a tenant more than {TENANT_USERS_MAX} users"),
     )?;
-    store(&lists, &scope, user, false, if_tag).await
+    store(&lists, &scope, user, false).await
 }
 
 pub(crate) async fn change_user(
     scope: Scope,
     this: ThisNode,
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Path(name): Path<String>,
     Json(user): Json<UserRequest>,
 ) -> Changed {
@@ -141,7 +139,7 @@ pub(crate) async fn change_user(
     if !user.name.is_empty() && user.name != name {
         return Err(AdminError::invalid("a user cannot be renamed: add a new one"));
     }
-    store(&lists, &scope, UserRequest { name, ..user }, true, if_tag).await
+    store(&lists, &scope, UserRequest { name, ..user }, true).await
 }
 
 /// A tenant changes only its own users, and nothing about the logins of others.
@@ -179,13 +177,7 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
 }
 
 /// Changes a user that `exists`, or adds one that does not.
-async fn store(
-    lists: &Lists,
-    scope: &Scope,
-    mut user: UserRequest,
-    exists: bool,
-    if_tag: Option<u64>,
-) -> Changed {
+async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool) -> Changed {
     let had_scram = lists
         .cluster
         .read_access(|state| state.users().get(&user.name).is_some_and(has_scram));
@@ -204,7 +196,6 @@ async fn store(
     let changed = lists
         .commit(ChangeAccess {
             users: vec![change.clone()],
-            if_tag,
             ..ChangeAccess::default()
         })
         .await?;
@@ -226,8 +217,7 @@ fn describe(change: &ClaimChange) -> String {
 pub(crate) async fn remove_user(
     scope: Scope,
     this: ThisNode,
-    lists: Lists,
-    Condition(if_tag): Condition,
+    Conditional(lists): Conditional,
     Path(name): Path<String>,
     Query(query): Query<RemovalQuery>,
 ) -> Changed {
@@ -241,7 +231,7 @@ pub(crate) async fn remove_user(
     if query.cancel_timers && this.config.tenants.is_on() {
         timers::check_one_tenant(&operator, &name).await?;
     }
-    let removed = remove(&lists, &name, query.force, if_tag).await;
+    let removed = remove(&lists, &name, query.force).await;
     if !query.cancel_timers {
         let mut removed = removed?;
         let are_on = this.config.mqtt.delayed_messages;
@@ -277,12 +267,8 @@ pub(super) async fn check_removal(lists: &Lists, name: &str) -> Result<(), Admin
     refuse_objections(&review.objections)
 }
 
-pub(super) async fn remove(lists: &Lists, name: &str, force: bool, if_tag: Option<u64>) -> Changed {
-    let change = ChangeAccess {
-        if_tag,
-        ..removal(name)
-    };
-    let changed = lists.commit_with(change, force).await?;
+pub(super) async fn remove(lists: &Lists, name: &str, force: bool) -> Changed {
+    let changed = lists.commit_with(removal(name), force).await?;
     info!(target: "audit", event = "user removed", user = ?name);
     Ok(changed)
 }
