@@ -34,15 +34,18 @@ pub(super) fn connected(ctl: &Ctl<'_>, user: Option<&str>, address: Option<&str>
     (count > 0).then(|| format!("connected clients that this affects: {count}{more}"))
 }
 
+/// Counts the connected clients of a tenant. The request also prints the node's warnings about it.
+pub(super) fn of_tenant(ctl: &Ctl<'_>, name: &str) -> Option<String> {
+    let count = ctl.ask(routes::tenant(name)).ok()?.connections;
+    (count > 0).then(|| format!("connected clients that this affects: {count}"))
+}
+
 /// Counts the sessions that lose rights under these rules.
 pub(super) fn of_rules(ctl: &Ctl<'_>, lines: &[String]) -> Option<String> {
     let items = Some(lines.to_vec());
     let preview = ctl.ask(routes::preview_rules(&ProposedRules { items })).ok()?;
-    let (losing, checked, forbidden) = (
-        preview.sessions.losing,
-        preview.sessions.checked,
-        preview.subscriptions,
-    );
+    let (losing, checked) = (preview.sessions.losing, preview.sessions.checked);
+    let forbidden = preview.subscriptions;
     (losing > 0).then(|| {
         format!("sessions that lose rights: {losing} of {checked}, forbidden subscriptions: {forbidden}")
     })

@@ -62,13 +62,8 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<TenantFlags, TenantsCommand>) -> an
             ctl.show(routes::tenant(name), details).map(|_| ExitCode::SUCCESS)
         }
         Some(TenantsCommand::Suspend { name, reason }) => {
-            warn_if_unknown(ctl, name);
+            let note = super::harm::of_tenant(ctl, name);
             let reason = reason.clone().unwrap_or_default();
-            let tenant = ctl
-                .ask(routes::tenant(name))
-                .ok()
-                .filter(|one| one.connections > 0);
-            let note = tenant.map(|one| format!("connected clients that this affects: {}", one.connections));
             super::harm::change(ctl, note, routes::suspend_tenant(name, &Suspend { reason }))
         }
         Some(TenantsCommand::Resume { name }) => ctl.change(routes::resume_tenant(name)),
