@@ -183,6 +183,12 @@ async fn retained_messages_come_back_from_a_full_backup_by_filter_and_where_miss
     ensure!(column(&node, "retained", "payload")? == json!(["saved", "newer"]));
     ensure!(column(&node, "users", "name")? == json!([]));
 
+    for noun in ["retained", "sessions"] {
+        let lines = ctl(&node, &format!("{noun} backup -"))?;
+        ensure!(lines.starts_with('{'), "{noun}: {lines}");
+        ctl_json(&node, &format!("{noun} restore -"), &lines)?;
+    }
+
     let part = ctl(&node, "backup --only retained")?;
     for line in [
         "restore --only users",

@@ -10,6 +10,7 @@ use anyhow::{Context, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::backup::named;
 use super::progress::ReadProgress;
 
 /// Reader for the lines of a backup, without blank ones.
@@ -37,9 +38,9 @@ pub(super) struct BackupLine {
 }
 
 impl BackupLines {
-    /// Opens a file, or standard input if `file` is `None`.
+    /// Opens a file, or standard input if `file` is `None` or `-`.
     pub(super) fn open(file: Option<&Path>) -> anyhow::Result<Self> {
-        let Some(path) = file else {
+        let Some(path) = named(file) else {
             return Ok(Self::of(Box::new(io::stdin().lock()), String::new(), None));
         };
         let name = path.display().to_string();

@@ -8,6 +8,8 @@ use anyhow::Context;
 use aws_lc_rs::digest;
 use text_file::{NewFileMode, StagedFile};
 
+use super::backup::named;
+
 /// A backup in progress. An earlier file is replaced only by [`commit`](Self::commit).
 pub(super) struct BackupOutput {
     destination: Destination,
@@ -51,7 +53,7 @@ impl BackupOutput {
             destination,
             written: Checksum::new(),
         };
-        let Some(path) = file else {
+        let Some(path) = named(file) else {
             return Ok(to(Destination::Stdout(BufWriter::new(io::stdout()))));
         };
         if path.is_file() {

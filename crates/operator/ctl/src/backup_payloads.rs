@@ -48,7 +48,7 @@ pub(super) struct Earlier {
 
 impl Earlier {
     pub(super) fn new(backup: Option<&Path>) -> anyhow::Result<Self> {
-        let Some(path) = backup.filter(|path| path.is_file()) else {
+        let Some(path) = super::backup::named(backup).filter(|path| path.is_file()) else {
             return Ok(Self::default());
         };
         let mut lines = BackupLines::open(Some(path))?;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::record::LineRecord;
 use super::restore::{self, RestoreFlags};
 use super::scope::Scope;
-use super::{Outcome, Part, Saver, expiry, is_archive};
+use super::{Outcome, Part, Saver, expiry, is_archive, named};
 use crate::Ctl;
 use crate::arguments::ProgressFlag;
 use crate::backup_lines::{BackupLine, BackupLines};
@@ -130,7 +130,7 @@ pub(crate) fn restore(
     }
     // A file is validated completely before anything is changed. Standard input cannot be read
     // twice.
-    if let Some(path) = file.filter(|path| path.is_file()) {
+    if let Some(path) = named(file).filter(|path| path.is_file()) {
         let mut lines = BackupLines::open(Some(path))?;
         while let Some(line) = lines.next_line()? {
             message_of(&line)?;
