@@ -30,6 +30,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     report.persistent = true;
     report.connections = plan.subscribers.len() + plan.topics.len();
     report.set_throughput(queueing.elapsed(), fleet.published(), delivered);
+    report.delivered_in_all = delivered;
     report.phases = vec![queued, drained];
     report.set_resource_use(before, after, delivered);
     fleet.stop(&mut report).await?;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use anyhow::ensure;
+use anyhow::Context as _;
 use bytes::Bytes;
 use bytestring::ByteString;
 use mqtt_codec::{Publication, QoS};
@@ -48,6 +48,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let mut report = Report::new(&context.args);
     report.connections = plan.subscribers.len() + plan.topics.len();
     report.set_throughput(storing.elapsed(), fleet.published(), context.stats.delivered());
+    report.delivered_in_all = context.stats.delivered();
     report.set_resource_use(before, after, read.count);
     report.phases = vec![stored, read];
     fleet.stop(&mut report).await?;
@@ -83,11 +84,8 @@ async fn await_last_stored(context: &Context, plan: &Plan) -> anyhow::Result<()>
     let mut missing = filters.len();
     while missing > 0 {
         let packet = tokio::time::timeout(context.args.loss_timeout(), client.receive()).await;
-        ensure!(
-            packet.is_ok(),
-            "timeout while waiting for the last retained messages to be stored"
-        );
-        if let Ok(mqtt_codec::Packet::Publish(_)) = packet? {
+        let packet = packet.context("timeout while waiting for the last retained messages to be stored")?;
+        if let mqtt_codec::Packet::Publish(_) = packet? {
             missing -= 1;
         }
     }
