@@ -31,6 +31,15 @@ async fn a_kind_limits_only_the_members_of_its_group() -> Result<()> {
     let another = ConnectOptions::v5("app-2").credentials(ANNA.0, ANNA.1.as_bytes());
     ensure!(world.refusal(another).await? == QuotaExceeded);
     world.client(CARL, ConnectOptions::v5("back-end-2")).await?;
+    anna.disconnect().await?;
+    world.wait_offline("app").await?;
+    let refused = ctl(&world, "clients subscribe app c")
+        .err()
+        .context("the kind was ignored")?;
+    ensure!(
+        format!("{refused:#}").contains("subscriptions_per_client_max"),
+        "{refused:#}"
+    );
     Ok(())
 }
 

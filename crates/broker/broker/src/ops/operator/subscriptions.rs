@@ -88,7 +88,8 @@ impl Operator {
         }
     }
 
-    /// Checks the limits. The access rules are applied when the client returns.
+    /// Checks the limits, with those of the kinds that the session's user belongs to. The access
+    /// rules are applied when the client returns.
     fn check_offline(
         &self,
         name: &str,
@@ -96,7 +97,7 @@ impl Operator {
         session: &SessionDetails,
         is_new: bool,
     ) -> Result<(), &'static str> {
-        let limits = &self.node.live().limits;
+        let limits = self.node.limits_of(&self.principal_of(&session.facts, None));
         if filter.share().is_some() || name.split('/').any(|level| level.starts_with("$stream")) {
             Err("only a connected client can join a worker group or read a stream")
         } else if name.len() > limits.topic_bytes_max.into()
