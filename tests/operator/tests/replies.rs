@@ -116,5 +116,7 @@ async fn a_publish_token_reads_only_the_reply_to_its_own_request() -> Result<()>
     pump.publish(Message::new("pump/state", "reply").correlation_data(&correlation))
         .await?;
     assert_eq!(asking.await??["items"][0]["reply"]["payload"], "reply");
-    Ok(())
+    broker
+        .wait_audited("payloads read", &["/api/v1/publish", "pump/state"])
+        .await
 }

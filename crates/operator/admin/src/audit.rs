@@ -53,6 +53,8 @@ pub(crate) struct Published {
     count: usize,
     /// The first of their topics, each once.
     topics: Vec<String>,
+    /// The topic of the reply in the response, if it has one.
+    pub(crate) reply_topic: Option<String>,
 }
 
 impl Published {
@@ -64,7 +66,11 @@ impl Published {
                 topics.push(topic.clone());
             }
         }
-        Self { count, topics }
+        Self {
+            count,
+            topics,
+            reply_topic: None,
+        }
     }
 }
 
@@ -102,6 +108,15 @@ impl PayloadRead {
         let Query(subject) = Query::<Self>::try_from_uri(uri).unwrap_or_default();
         let path = uri.path().to_owned();
         Some(Self { path, ..subject })
+    }
+
+    /// The reply that a publish has waited for.
+    fn of_reply(published: &Published) -> Option<Self> {
+        Some(Self {
+            path: PUBLISH_PATH.to_owned(),
+            topic: Some(published.reply_topic.clone()?),
+            ..Self::default()
+        })
     }
 }
 
@@ -161,24 +176,24 @@ pub(crate) async fn log(
     let answer = next.run(request).await;
     let (by, path, token_name) = (granted.by, uri.path(), &granted.name);
     let (person, of_tenant) = (&granted.person, granted.tenant_name());
-    if matches!(method, Method::GET | Method::HEAD) {
-        if answer.status().is_success()
-            && let Some(read) = PayloadRead::of(&uri)
-            && let Some(left_out) = callers.with(peer, &granted, |limits| limits.read_line(&read))
-        {
-            let subject = read
-                .filter
-                .or(read.topic)
-                .or(read.name)
-                .or(read.client)
-                .unwrap_or_default();
-            info!(target: "audit", event = "payloads read", %peer, by, path, ?subject, left_out,
-                token_name, person, of_tenant);
-        }
-        return answer;
+    let published = answer.extensions().get::<Published>();
+    let is_read = matches!(method, Method::GET | Method::HEAD);
+    let read = if is_read {
+        PayloadRead::of(&uri)
+    } else {
+        published.and_then(PayloadRead::of_reply)
+    };
+    if answer.status().is_success()
+        && let Some(read) = read
+        && let Some(left_out) = callers.with(peer, &granted, |limits| limits.read_line(&read))
+    {
+        let subjects = [read.filter, read.topic, read.name, read.client];
+        let subject = subjects.into_iter().flatten().find(|text| !text.is_empty());
+        info!(target: "audit", event = "payloads read", %peer, by, path, subject = ?subject.unwrap_or_default(),
+            left_out, token_name, person, of_tenant);
     }
     // The messages of a back end are traffic, like those of clients.
-    if granted.role == Role::Publish && answer.status() != StatusCode::FORBIDDEN {
+    if is_read || (granted.role == Role::Publish && answer.status() != StatusCode::FORBIDDEN) {
         return answer;
     }
     let mut left_out = None;
@@ -188,7 +203,6 @@ pub(crate) async fn log(
             return answer;
         }
     }
-    let published = answer.extensions().get::<Published>();
     info!(target: "audit", event = "operator change", %peer, by, %method, path,
         status = answer.status().as_u16(), messages = published.map(|published| published.count),
         topics = published.map(|published| tracing::field::debug(&published.topics)), left_out,

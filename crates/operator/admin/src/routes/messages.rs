@@ -529,7 +529,10 @@ type OutcomeResponse = (StatusCode, Extension<Published>, Json<Outcomes>);
 fn outcome_response(items: Vec<Outcome>) -> OutcomeResponse {
     let has_failed = items.iter().any(|outcome| !outcome.done && !outcome.refused);
     let status = batch_status(has_failed, items.iter().any(|outcome| outcome.refused));
-    let published = Published::to(items.iter().map(|outcome| &outcome.topic));
+    let mut published = Published::to(items.iter().map(|outcome| &outcome.topic));
+    published.reply_topic = items
+        .iter()
+        .find_map(|one| Some(one.reply.as_ref()?.topic.clone()));
     (status, Extension(published), Json(Outcomes { items }))
 }
 
