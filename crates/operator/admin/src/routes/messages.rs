@@ -1,5 +1,6 @@
 //! Messages for the API: publish, retain, watch.
 
+use std::iter::zip;
 use std::time::Duration;
 
 use api::encoding::encode;
@@ -97,18 +98,16 @@ pub(crate) async fn retained_message(
 ) -> Result<Tagged<Json<RetainedView>>, AdminError> {
     scope.check_topic(&topic)?;
     let operator = this.operator()?;
-    TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
-    let found = operator.cluster().shards().retained(&topic, 1).await;
-    let found = found.map_err(AdminError::unavailable)?;
-    match found
-        .first()
-        .map(|message| retained_view(&operator, message, true))
-    {
-        Some(view) => Ok(Tagged(Some(view.etag.clone()), Json(view))),
-        None => Err(AdminError::NotFound(format!(
-            "topic `{topic}` has no retained message"
-        ))),
-    }
+    let missing = || AdminError::NotFound(format!("topic `{topic}` has no retained message"));
+    let message = find_retained(&operator, &topic).await?.ok_or_else(missing)?;
+    let view = retained_view(&operator, &message, true);
+    Ok(Tagged(Some(view.etag.clone()), Json(view)))
+}
+
+async fn find_retained(operator: &Operator, topic: &str) -> Result<Option<Publication>, AdminError> {
+    TopicName::parse(topic.into()).map_err(AdminError::invalid)?;
+    let found = operator.cluster().shards().retained(topic, 1).await;
+    Ok(found.map_err(AdminError::unavailable)?.pop())
 }
 
 pub(crate) async fn delete_retained(
@@ -119,9 +118,7 @@ pub(crate) async fn delete_retained(
 ) -> Result<Warned<NoContent>, AdminError> {
     scope.check_topic(&topic)?;
     let operator = this.ready()?;
-    TopicName::parse(topic.as_str().into()).map_err(AdminError::invalid)?;
-    let found = operator.cluster().shards().retained(&topic, 1).await;
-    if found.map_err(AdminError::unavailable)?.is_empty() && if_tag.is_none() {
+    if find_retained(&operator, &topic).await?.is_none() && if_tag.is_none() {
         let warning = nothing_matches(&operator, &this.config, &topic).await;
         return Ok(Warned(vec![warning], NoContent));
     }
@@ -129,16 +126,14 @@ pub(crate) async fn delete_retained(
         topic,
         ..Message::default()
     };
-    let outcomes = retain_and_audit(&operator, vec![nothing], false, if_tag, &[]).await?;
-    match outcomes.into_iter().next() {
-        Some(operator::Outcome::Done(_)) => Ok(Warned(Vec::new(), NoContent)),
-        Some(
-            operator::Outcome::Refused(reason)
-            | operator::Outcome::OnlyAbsent(reason)
-            | operator::Outcome::OnlyRetained { cause: reason, .. },
-        ) => Err(AdminError::Invalid(reason)),
-        Some(operator::Outcome::Failed(reason)) => Err(AdminError::Unavailable(reason)),
-        None => Err(AdminError::unavailable("the deletion has no result")),
+    let mut outcomes = retain_and_audit(&operator, vec![nothing], false, if_tag, &[]).await?;
+    let outcome = outcomes
+        .pop()
+        .ok_or_else(|| AdminError::unavailable("the deletion has no result"))?;
+    match outcome.reason {
+        None => Ok(Warned(Vec::new(), NoContent)),
+        Some(reason) if outcome.refused => Err(AdminError::Invalid(reason)),
+        Some(reason) => Err(AdminError::Unavailable(reason)),
     }
 }
 
@@ -335,13 +330,8 @@ pub(crate) async fn retain(
         ));
     }
     let operator = this.ready()?;
-    let topics = topics_of(&messages);
     let outcomes = retain_and_audit(&operator, messages, only_missing, if_tag, &lines).await?;
-    let outcomes = topics
-        .into_iter()
-        .zip(outcomes)
-        .map(|(topic, outcome)| outcome_of(topic, outcome));
-    Ok(outcome_response(outcomes.collect()))
+    Ok(outcome_response(outcomes))
 }
 
 /// Sets or deletes retained messages, and writes the deletions to the audit log.
@@ -351,28 +341,22 @@ async fn retain_and_audit(
     only_missing: bool,
     if_tag: Option<u64>,
     lines: &[cluster::proto::SavedLine],
-) -> Result<Vec<operator::Outcome>, AdminError> {
+) -> Result<Vec<Outcome>, AdminError> {
     if if_tag.is_some() && messages.len() > 1 {
         return Err(AdminError::invalid(
             "a request with a condition must have one message",
         ));
     }
-    let deletions: Vec<Option<String>> = messages
-        .iter()
-        .map(|message| message.payload.is_empty().then(|| message.topic.clone()))
-        .collect();
-    let outcomes = operator
-        .retain(new_messages(messages, None)?, only_missing, if_tag, lines)
-        .await;
-    if if_tag.is_some() && matches!(outcomes[..], [operator::Outcome::Done(false)]) {
+    let are_deletions = Vec::from_iter(messages.iter().map(|message| message.payload.is_empty()));
+    let topics = topics_of(&messages);
+    let messages = new_messages(messages, None)?;
+    let results = operator.retain(messages, only_missing, if_tag, lines).await;
+    if if_tag.is_some() && matches!(results[..], [operator::Outcome::Done(false)]) {
         return Err(AdminError::Changed);
     }
-    let mut topics: Vec<String> = Vec::new();
-    for (topic, outcome) in deletions.into_iter().zip(&outcomes) {
-        if matches!(outcome, operator::Outcome::Done(_)) {
-            topics.extend(topic);
-        }
-    }
+    let outcomes = Vec::from_iter(zip(topics, results).map(|(topic, result)| outcome_of(topic, result)));
+    let deleted = zip(&outcomes, are_deletions).filter(|(one, is_deletion)| one.done && *is_deletion);
+    let topics = Vec::from_iter(deleted.map(|(one, _)| &one.topic));
     if !topics.is_empty() {
         info!(target: "audit", event = "retained messages deleted", deleted = topics.len(), topics = ?topics);
     }
