@@ -30,46 +30,34 @@ pub(crate) async fn queue(
         queue_from: query.id.unwrap_or(first),
         with_messages: true,
     };
-    let session = operator
-        .cluster()
-        .ops()
-        .session_of(of)
-        .await
-        .map_err(silent_shard)?;
+    let ops = operator.cluster().ops();
+    let session = ops.session_of(of).await.map_err(silent_shard)?;
     let session = session.filter(|session| scope.has_session(session));
     let session = session.ok_or_else(|| unknown_client(&query.client))?;
     // A replica reads only a few MiB of messages, and one of protocol 9 returns none.
-    let end = match session.queue.iter().rposition(|item| item.message.is_some()) {
-        Some(last) => limit.min(last + 1),
-        None if session.queue.is_empty() => 0,
-        None => {
-            return Err(AdminError::unavailable(
-                "the queue cannot be read: try again, once all nodes run 0.8.0",
-            ));
-        }
-    };
+    let last = session.queue.iter().rposition(|item| item.message.is_some());
+    if last.is_none() && !session.queue.is_empty() {
+        let reason = "the queue cannot be read: try again, once all nodes run 0.8.0";
+        return Err(AdminError::unavailable(reason));
+    }
+    let end = last.map_or(0, |last| limit.min(last + 1));
     let next = session.queue.get(end).filter(|_| query.id.is_none());
+    let next = next.map(|item| item.sequence.to_string());
+    let is_wanted = |item: &&QueuedFacts| query.id.is_none_or(|id| id == item.sequence);
     let view = |item: &QueuedFacts| {
         let message = item.message.as_ref().filter(|one| scope.has_topic(&one.topic))?;
         let published_ms = item.receipt_id.as_deref().and_then(time_in_id);
-        query
-            .id
-            .is_none_or(|id| id == item.sequence)
-            .then(|| QueuedMessage {
-                id: item.sequence,
-                message: message_view(&operator, message, query.id.is_none().then_some(SHOWN_BYTES)),
-                receipt_id: item.receipt_id.clone(),
-                published_at_ms: published_ms.map(|time| operator.date_of(time).unix_ms()),
-                sent_before: item.sequence < session.facts.sent_before,
-                received: item.received,
-            })
+        Some(QueuedMessage {
+            id: item.sequence,
+            message: message_view(&operator, message, query.id.is_none().then_some(SHOWN_BYTES)),
+            receipt_id: item.receipt_id.clone(),
+            published_at_ms: published_ms.map(|time| operator.date_of(time).unix_ms()),
+            sent_before: item.sequence < session.facts.sent_before,
+            received: item.received,
+        })
     };
-    let items = session.queue[..end].iter().filter_map(view).collect();
-    Ok(Json(this.page(
-        &operator,
-        items,
-        next.map(|item| item.sequence.to_string()),
-    )))
+    let items = session.queue[..end].iter().filter(is_wanted).filter_map(view);
+    Ok(Json(this.page(&operator, items.collect(), next)))
 }
 
 /// A queue stores no times, but the id of a command begins with the cluster's time at its publish.
