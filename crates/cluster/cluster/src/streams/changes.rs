@@ -105,12 +105,7 @@ impl Streams {
     /// The name is unknown, the stream has another tag, or the change was not confirmed.
     pub async fn delete(&self, name: &str, if_tag: Option<u64>) -> Result<(), StreamError> {
         let stream = self.find(name).ok_or(StreamError::NotFound)?;
-        if if_tag.is_none() {
-            return self.close(&stream).await;
-        }
-        let version = stream.version;
-        self.change(name, Change::Delete(DeleteStream { version }), if_tag)
-            .await
+        self.delete_version(&stream, if_tag).await
     }
 
     /// Deletes a stream, unless it has changed or got a member since it was read.
@@ -118,10 +113,14 @@ impl Streams {
     /// # Errors
     /// The stream has changed, or the deletion was not confirmed.
     pub async fn close(&self, stream: &Stream) -> Result<(), StreamError> {
+        self.delete_version(stream, None).await
+    }
+
+    async fn delete_version(&self, stream: &Stream, if_tag: Option<u64>) -> Result<(), StreamError> {
         let delete = DeleteStream {
             version: stream.version,
         };
-        match self.change(&stream.name, Change::Delete(delete), None).await {
+        match self.change(&stream.name, Change::Delete(delete), if_tag).await {
             // The command may be applied twice.
             Err(StreamError::NotFound) => Ok(()),
             result => result,

@@ -62,14 +62,11 @@ pub(crate) async fn streams(
         view
     };
     let streams: Vec<_> = wanted.map(view).collect();
-    match name {
-        Some(name) if streams.is_empty() => Err(not_found(&name)),
-        Some(_) => Ok(Tagged(
-            Some(streams[0].etag.clone()),
-            Json(StreamList { streams }),
-        )),
-        None => Ok(Tagged(None, Json(StreamList { streams }))),
-    }
+    let etag = match name {
+        Some(name) => Some(streams.first().ok_or_else(|| not_found(&name))?.etag.clone()),
+        None => None,
+    };
+    Ok(Tagged(etag, Json(StreamList { streams })))
 }
 
 pub(crate) async fn declare_stream(
