@@ -248,16 +248,13 @@ fn drain_alarm(node: &NodeView, drain: &DrainView) -> Option<Alarm> {
             "It stays a member and keeps its replicas. `flotilla ctl undrain` puts it back into service.",
         ),
     };
-    Some(alarm(
-        Severity::Warning,
-        name,
-        "FlotillaDrainStuck",
-        format!("{} {state}", node.name),
-        format!(
-            "It has {} connections left. {outlook}",
-            drain.remaining_connections
-        ),
-    ))
+    let title = format!("{} {state}", node.name);
+    Some(draining(name, title, drain.remaining_connections, outlook))
+}
+
+fn draining(name: &str, title: String, connections: impl std::fmt::Display, outlook: &str) -> Alarm {
+    let text = format!("It has {connections} connections left. {outlook}");
+    alarm(Severity::Warning, name, "FlotillaDrainStuck", title, text)
 }
 
 /// The alarm about another node that is drained or stopping.
@@ -267,17 +264,8 @@ fn drained_member_alarm(cluster: &ClusterStatus, other: &NodeNumbers) -> Option<
         return None;
     }
     let title = format!("{} is out of service", other.name);
-    let text = format!(
-        "It has {} connections left. Unless it is stopping, `flotilla ctl undrain` on it ends the drain.",
-        other.connections
-    );
-    let alarm = alarm(
-        Severity::Warning,
-        "node_draining",
-        "FlotillaDrainStuck",
-        title,
-        text,
-    );
+    let outlook = "Unless it is stopping, `flotilla ctl undrain` on it ends the drain.";
+    let alarm = draining("node_draining", title, other.connections, outlook);
     Some(about_node(alarm, &other.name))
 }
 
