@@ -56,7 +56,8 @@ impl Surroundings {
         }
     }
 
-    fn file_knows(&self, user: &str) -> bool {
+    /// Whether the password file has this user.
+    pub fn file_knows(&self, user: &str) -> bool {
         self.password_file.as_ref().is_some_and(|file| file.knows(user))
     }
 

@@ -64,22 +64,16 @@ pub(crate) async fn import_list(
 
 /// Warns of new users that have no password, if clients need one.
 fn without_login(lists: &Lists, change: &ChangeAccess) -> Option<String> {
-    let (around, users) = (&lists.around, &change.users);
-    let is_in_file = |name: &str| around.password_file.as_ref().is_some_and(|file| file.knows(name));
+    let (with, without): (Vec<_>, Vec<_>) = change.users.iter().partition(|user| !user.hashes().is_empty());
     lists.cluster.read_access(|state| {
-        let needs_password = state.has_passwords() || users.iter().any(|user| !user.hashes().is_empty());
-        let names = users
-            .iter()
-            .filter(|user| user.hashes().is_empty())
-            .map(|user| user.name.as_str());
-        let names =
-            Vec::from_iter(names.filter(|name| state.users().get(name).is_none() && !is_in_file(name)));
-        let first = names
-            .first()
-            .filter(|_| needs_password && !around.has_other_logins)?;
+        if lists.around.has_other_logins || (with.is_empty() && !state.has_passwords()) {
+            return None;
+        }
+        let is_new = |name: &&String| state.users().get(name).is_none() && !lists.around.file_knows(name);
+        let names = Vec::from_iter(without.iter().map(|user| &user.name).filter(is_new));
+        let (count, first) = (names.len(), names.first()?);
         Some(format!(
-            "new users that cannot log in until they get a password: {}, such as {first:?}",
-            names.len()
+            "new users that cannot log in until they get a password: {count}, such as {first:?}"
         ))
     })
 }
