@@ -4,6 +4,7 @@ mod cases;
 mod cluster;
 pub(crate) mod files;
 mod habits;
+mod owners;
 pub(crate) mod peer;
 mod results;
 mod rounds;
@@ -38,6 +39,9 @@ pub(crate) struct Options {
     /// Measures three nodes. The only peer may be another Flotilla.
     #[arg(long, conflicts_with = "only")]
     cluster: bool,
+    /// Measures idempotency keys and stored claims on three nodes.
+    #[arg(long, conflicts_with_all = ["only", "cluster", "habits", "peers"])]
+    owners: bool,
     #[command(flatten)]
     habits: habits::Options,
     #[command(flatten)]
@@ -78,6 +82,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             "compare --cluster",
             cluster::run(&bench, peer, options.rounds.get()),
         )
+    } else if options.owners {
+        ("compare --owners", owners::run(&bench, options.rounds.get())?)
     } else {
         ("compare", on_single_brokers(&bench, options))
     };
