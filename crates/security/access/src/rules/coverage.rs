@@ -19,13 +19,14 @@ pub enum Coverage {
 /// Whether the filter matches an allowed topic. A deny rule takes precedence over the allow rules
 /// behind it.
 pub(super) fn allows_part(rules: &[Filled], filter: &TopicFilter) -> bool {
-    let mut denied = Vec::new();
-    for rule in rules {
-        match (rule.effect, common(&rule.filter, filter)) {
+    let filters = Vec::from_iter(rules.iter().map(|rule| rule.filter_for(filter.as_str())));
+    let mut denied: Vec<&TopicFilter> = Vec::new();
+    for (rule, own) in rules.iter().zip(&filters) {
+        match (rule.effect, common(own, filter)) {
             (_, None) => {}
             (Effect::Deny, _) if !rule.lookups.match_all(filter.as_str()) => {}
             (Effect::Allow, _) if !rule.lookups.match_part(filter.as_str()) => {}
-            (Effect::Deny, Some(_)) => denied.push(&rule.filter),
+            (Effect::Deny, Some(_)) => denied.push(own),
             (Effect::Allow, Some(common)) if matches_undenied_topic(&common, &denied) => return true,
             (Effect::Allow, Some(_)) => {}
         }

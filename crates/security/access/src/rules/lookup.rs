@@ -4,6 +4,8 @@
 //! With a stored claim, `pumps/${claim.pumps}/#` becomes the filter `pumps/+/#`, and a lookup of the
 //! second level of the topic.
 
+use std::borrow::Cow;
+
 use claim_values::ClaimValues;
 use mqtt_topic::TopicFilter;
 
@@ -61,6 +63,21 @@ pub(super) struct Lookups(pub(super) Box<[Lookup]>);
 impl Lookups {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The rule's filter, to be compared with a topic or filter. `+` matches no first level that begins
+    /// with `$`. So the rule has `$` for such a lookup, and this puts the topic's level in its place.
+    #[inline]
+    pub(super) fn filter_for<'a>(&self, filter: &'a TopicFilter, topic: &str) -> Cow<'a, TopicFilter> {
+        if let Some(lookup) = self.0.first()
+            && matches!(lookup.place, Place::Level { index: 0, .. })
+            && let Some(rest) = filter.as_str().strip_prefix('$')
+            && let Some(level) = topic.split('/').next().filter(|level| level.starts_with('$'))
+            && let Ok(filled) = TopicFilter::parse(format!("{level}{rest}").into())
+        {
+            return Cow::Owned(filled);
+        }
+        Cow::Borrowed(filter)
     }
 
     /// The time since which the client has all values of a topic, or of every topic of a filter.
@@ -129,7 +146,7 @@ mod tests {
     use crate::Principal;
     use crate::rules::{Coverage, Permissions, Rules, lost_topics};
 
-    const TEMPLATES: [&str; 8] = [
+    const TEMPLATES: [&str; 11] = [
         "#",
         "1/+",
         "${claim.a}/#",
@@ -138,8 +155,11 @@ mod tests {
         "${claim.a}/${claim.b}",
         "x${claim.a}/${claim.b}y",
         "+/2 claim.a=1",
+        "$d1/+",
+        "$d${claim.a}/#",
+        "$d${claim.a}/${claim.b}",
     ];
-    const LEVELS: [&str; 6] = ["1", "2", "3", "x1", "2y", "+"];
+    const LEVELS: [&str; 8] = ["1", "2", "3", "x1", "2y", "$d1", "$d2", "+"];
 
     fn anna() -> Principal {
         Principal::named("anna", "c", [127, 0, 0, 1].into())
@@ -221,6 +241,19 @@ mod tests {
         anna.claims.get_mut("pumps").unwrap().pop();
         let rules = permissions(denial, &anna);
         assert!(rules.may_publish(&topic("pumps/1000")) && !rules.may_publish(&topic("pumps/999")));
+    }
+
+    #[test]
+    fn a_stored_claim_applies_in_a_first_level_that_begins_with_a_dollar() {
+        let mut anna = anna();
+        anna.stored_claims = [stored("x", &["1"])].into();
+        let allowed = |text| {
+            let rules = permissions(text, &anna);
+            ["$dev1/a", "$dev2/a", "dev1/a"].map(|text| rules.may_publish(&topic(text)))
+        };
+        assert_eq!(allowed("allow all $dev${claim.x}/#"), [true, false, false]);
+        let denial = "deny all $dev${claim.x}/#\nallow all $dev1/#\nallow all $dev2/#\nallow all #";
+        assert_eq!(allowed(denial), [false, true, true]);
     }
 
     proptest! {

@@ -168,6 +168,7 @@ impl Rules {
             let Some(((filter, lookups), is_exact)) = rule.topics.fill_unknown(principal, rule.effect) else {
                 continue;
             };
+            let filter = lookups.filter_for(&filter, topic.as_str());
             let is_certain = is_exact && !held.contains(&None);
             match rule.effect {
                 _ if !filter.matches(topic) || !lookups.match_all(topic.as_str()) => {}

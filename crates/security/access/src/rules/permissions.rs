@@ -2,6 +2,8 @@
 
 mod acl;
 
+use std::borrow::Cow;
+
 use mqtt_topic::{TopicFilter, TopicName};
 
 use super::condition::Condition;
@@ -101,7 +103,8 @@ impl Permissions {
 
     /// Whether publishing to a topic is denied, and a rule for it depends on the values of a claim.
     pub fn lacks_value(&self, topic: &TopicName) -> bool {
-        let depends = |rule: &Filled| !rule.lookups.is_empty() && rule.filter.matches(topic);
+        let depends =
+            |rule: &Filled| !rule.lookups.is_empty() && rule.filter_for(topic.as_str()).matches(topic);
         self.publish.iter().any(depends) && !self.may_publish(topic)
     }
 
@@ -110,7 +113,7 @@ impl Permissions {
         let mut rules = self
             .subscribe
             .iter()
-            .filter(|rule| overlaps(rule.filter.as_str(), filter.as_str()));
+            .filter(|rule| overlaps(rule.filter_for(filter.as_str()).as_str(), filter.as_str()));
         let first = rules.find(|rule| rule.effect == Effect::Deny || !rule.lookups.is_empty());
         first.is_some_and(|rule| !rule.lookups.is_empty())
     }
@@ -223,7 +226,7 @@ impl Permissions {
         let applies = |rule: &&Filled| match rule.effect {
             // Denying the very filter `#` leaves its topics to other subscriptions.
             Effect::Deny => !rule.is_literal && rule.matches(topic),
-            Effect::Allow => rule.filter.matches(topic) && had_values(rule),
+            Effect::Allow => rule.filter_for(topic.as_str()).matches(topic) && had_values(rule),
         };
         self.decide(self.subscribe.iter().filter(applies), ALL_MODES, Effect::Allow)
             .or_service(self.asks_to_subscribe)
@@ -365,13 +368,19 @@ impl Permissions {
 }
 
 impl Filled {
+    #[inline]
+    pub(super) fn filter_for(&self, topic: &str) -> Cow<'_, TopicFilter> {
+        self.lookups.filter_for(&self.filter, topic)
+    }
+
     fn decides_on(&self, filter: &TopicFilter) -> bool {
+        let own = self.filter_for(filter.as_str());
         match self.effect {
             _ if self.is_literal => self.filter == *filter,
             Effect::Deny => {
-                overlaps(self.filter.as_str(), filter.as_str()) && self.lookups.match_part(filter.as_str())
+                overlaps(own.as_str(), filter.as_str()) && self.lookups.match_part(filter.as_str())
             }
-            Effect::Allow => self.filter.covers(filter) && self.lookups.match_all(filter.as_str()),
+            Effect::Allow => own.covers(filter) && self.lookups.match_all(filter.as_str()),
         }
     }
 
@@ -390,7 +399,7 @@ impl Filled {
     }
 
     fn matches(&self, topic: &TopicName) -> bool {
-        self.filter.matches(topic) && self.lookups.match_all(topic.as_str())
+        self.filter_for(topic.as_str()).matches(topic) && self.lookups.match_all(topic.as_str())
     }
 }
 

@@ -95,7 +95,8 @@ impl Template {
     }
 
     /// The filters for a client: one for each value of a token's claim that has several. A level
-    /// that is looked up is `+`. There are none if the rule does not apply to the client.
+    /// that is looked up is `+`, or `$` as `Lookups::filter_for` explains. There are none if the rule
+    /// does not apply to the client.
     pub(super) fn fill_each(&self, principal: &Principal, effect: Effect) -> Vec<(TopicFilter, Lookups)> {
         let choices = self.choices(principal);
         let fill = |choice: &Choice<'_>| self.fill(principal, effect, choice);
@@ -145,7 +146,8 @@ impl Template {
             match fill_level(level, index, principal, effect, choice) {
                 Filled::Text(level) => text.push_str(&level),
                 Filled::Lookup(lookup) => {
-                    text.push('+');
+                    let is_dollar = index == 0 && starts_with_dollar(level);
+                    text.push(if is_dollar { '$' } else { '+' });
                     lookups.push(lookup);
                 }
                 Filled::Missing => return None,
