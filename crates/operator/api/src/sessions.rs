@@ -191,6 +191,11 @@ pub struct SavedMessage {
     /// Whether a `waiting` receipt has reported it. A restore then publishes no second one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_reported: bool,
+    /// The date at which it was queued, in Unix milliseconds. Later values of claims do not open it.
+    /// Absent: not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub queued_at_ms: Option<u64>,
 }
 
 /// One part of a session backup.

@@ -53,6 +53,9 @@ pub(crate) async fn save_sessions(
             reader.offsets.clear();
         }
     }
+    for time_ms in times(&mut copies.parts) {
+        *time_ms = operator.date_of(*time_ms).unix_ms();
+    }
     let next = match copies.next {
         Some(place) => Some(format_position(shard, &place)),
         None if shard + 1 < operator.cluster().shards().count() => {
@@ -95,6 +98,9 @@ pub(crate) async fn restore_sessions(
         // No stream has the id 0, so one that is declared later is read from its start.
         let stream = operator.cluster().streams().find(&reader.stream_name);
         reader.stream = stream.map_or(0, |stream| stream.id);
+    }
+    for time_ms in times(&mut parts) {
+        *time_ms = operator.time_of(Date::from_unix_ms(*time_ms)).max(1);
     }
     let outcomes = operator.restore(backup, parts).await;
     let views = names
@@ -162,6 +168,7 @@ fn line_of(part: Part, now_ms: u64) -> SessionLine {
                 sequence: message.sequence,
                 properties: properties_text(&publication),
                 expires_in_s: lifetime_s(&publication, now_ms),
+                queued_at_ms: Some(publication.as_of_ms).filter(|time_ms| *time_ms > 0),
                 topic: publication.topic,
                 payload,
                 encoding,
@@ -216,6 +223,7 @@ fn message_of(message: SavedMessage, line: Option<SavedLine>, now_ms: u64) -> Re
         retain: message.published_retain,
         expires_at_ms: expiry_ms(message.expires_in_s, now_ms),
         publisher: message.publisher,
+        as_of_ms: message.queued_at_ms.unwrap_or(0),
         ..Publication::default()
     };
     Ok(RestoreMessage {
@@ -304,6 +312,15 @@ fn readers(parts: &mut [SessionPart]) -> impl Iterator<Item = &mut StreamPositio
         Part::Session(session) => &mut session.streams[..],
         Part::Message(_) => &mut [],
     })
+}
+
+/// The known times of the parts. A backup has them as dates.
+fn times(parts: &mut [SessionPart]) -> impl Iterator<Item = &mut u64> {
+    let times = parts.iter_mut().filter_map(|part| match part.part.as_mut()? {
+        Part::Session(_) => None,
+        Part::Message(message) => Some(&mut message.publication.as_mut()?.as_of_ms),
+    });
+    times.filter(|time_ms| **time_ms > 0)
 }
 
 fn saved_reader(position: StreamPosition) -> SavedStreamReader {
@@ -403,6 +420,7 @@ mod tests {
                 qos: 2,
                 retain: true,
                 expires_at_ms: 61_000,
+                as_of_ms: 500,
                 publisher: "p".to_owned(),
                 ..Publication::default()
             }),

@@ -125,6 +125,7 @@ fn saved_message(
         share: None,
         missed: None,
         is_reported: false,
+        queued_at_ms: None,
         received: delivery.stage == Stage::Received,
     }
 }
