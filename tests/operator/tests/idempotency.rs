@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message, ctl, wait_for};
+use harness::{
+    Broker, BrokerOptions, Client, Cluster, ClusterOptions, ConnectOptions, Message, ctl, wait_for,
+};
 use mqtt_codec::ReasonCode;
 use serde_json::json;
 
@@ -208,4 +210,45 @@ async fn a_key_cancels_its_command_its_timer_and_a_message_that_comes_later() ->
     app.publish(Message::new("doors/1", "end").qos(1)).await?;
     let mut door = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("door").persistent()).await?;
     expect_payloads(&mut door, &["end"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_key_answers_its_repeat_and_cancels_its_command() -> Result<()> {
+    let start = || {
+        Broker::start(BrokerOptions {
+            config: Some(CONFIG.to_owned()),
+            ..BrokerOptions::alone()
+        })
+    };
+    let publish = |node: &Broker, command: &str| {
+        let line = format!("publish doors/1 {command} --idempotency-key {command}");
+        ctl(node.admin_addr(), &line, "")
+    };
+    let original = start()?;
+    let door = subscriber(original.mqtt_addr(), ConnectOptions::v5("door"), "doors/1").await?;
+    door.disconnect().await?;
+    let is_away = async || {
+        Api::at(original.admin_addr())
+            .get("/api/v1/clients/door")
+            .is_ok_and(|door| door["session"]["connected"] == false)
+    };
+    wait_for(is_away, LIMIT).await?;
+    let first = publish(&original, "open")?;
+    publish(&original, "close")?;
+    let backup = ctl(original.admin_addr(), "backup", "")?;
+
+    let restored = start()?;
+    for _ in 0..2 {
+        ctl(restored.admin_addr(), "restore -", &backup)?;
+    }
+    assert_eq!(publish(&restored, "open")?, first);
+    expect(
+        restored.admin_addr(),
+        "cancel --idempotency-key close",
+        0,
+        "1 cancelled",
+    )?;
+    publish(&restored, "end")?;
+    let mut door = Client::connect(restored.mqtt_addr(), ConnectOptions::v5("door").persistent()).await?;
+    expect_payloads(&mut door, &["open", "end"]).await
 }

@@ -85,3 +85,16 @@ fn keys_count_for_their_tenant_and_leave_with_it() {
     let ids = ["acme", "globex", ""].map(|tenant| id_in(shard.apply(keyed(tenant, 1, 1, "new"))));
     assert_eq!(ids, ["new", "old", "old"]);
 }
+
+#[test]
+fn a_backup_has_a_key_only_after_its_message_has_left_the_outbox() {
+    let mut shard = Shard::new();
+    shard.apply(keyed("", 1, 1, "a"));
+    shard.apply(keyed("", 1, 2, "b"));
+    assert!(shard.state.key_copies(&[], 9).is_empty());
+    shard.drain_outbox();
+    let keys = shard.state.key_copies(&[], 9);
+    assert_eq!(keys.len(), 2);
+    assert_eq!(shard.state.key_copies(&[], 1), keys[..1]);
+    assert_eq!(shard.state.key_copies(&keys[0].key, 9), keys[1..]);
+}

@@ -26,6 +26,9 @@ pub struct SavedSessionsQuery {
     /// Ignored. A node of 0.7.0 sends `saved_offsets` only with it.
     #[param(ignore)]
     pub with_offsets: bool,
+    /// Returns idempotency keys in place of sessions. Read them before all messages, and restore them last.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_keys: bool,
 }
 
 /// One line of a session backup.
@@ -36,6 +39,8 @@ pub enum SessionLine {
     Session(SavedSession),
     /// A message of the queue of that session.
     Message(SavedMessage),
+    /// An idempotency key with its first answer, in an opaque form.
+    Key(String),
 }
 
 /// A session in a backup.

@@ -7,6 +7,7 @@ mod directory;
 pub(super) mod exact;
 pub(super) mod expiry;
 pub(super) mod imported;
+mod keys;
 mod offsets;
 mod old_files;
 mod once;
@@ -111,7 +112,11 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         !status.cluster_id.is_empty(),
         "nothing was saved: the node is starting or stopping"
     );
-    let (mut head, sections) = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
+    let (mut head, mut sections) = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
+    if is_whole && keys::exist(ctl)? {
+        sections.insert(0, Section::Keys);
+        head["sections"] = serde_json::json!(sections);
+    }
     if let Some(time) = flags.alert_after {
         head["alert_after_s"] = time.as_secs().into();
     }
@@ -163,6 +168,7 @@ fn note_backup(ctl: &Ctl<'_>, head: &Value) {
 fn write_section(saver: &mut Saver<'_>, cluster_id: &str, section: Section) -> anyhow::Result<Vec<String>> {
     Ok(match section {
         Section::Offsets => offsets::write(saver.ctl, saver.lines)?,
+        Section::Keys => keys::write(saver).map(|()| Vec::new())?,
         Section::Timers => vec![timers::write(saver)?],
         Section::Rules => vec![access::write_rules(saver.ctl, saver.lines)?],
         Section::Bans => vec![access::write_list(saver, List::Bans)?],

@@ -199,9 +199,9 @@ pub(super) fn head_for(cluster_id: &str, version: u64) -> Value {
 /// Also returns the names of the sessions' shared subscriptions.
 fn write_sessions(saver: &mut Saver<'_>, with_wills: bool) -> anyhow::Result<(Count, BTreeSet<String>)> {
     let mut query = SavedSessionsQuery {
-        after: String::new(),
         with_wills,
         with_offsets: true,
+        ..SavedSessionsQuery::default()
     };
     let mut count = Count::default();
     let mut groups = BTreeSet::new();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cluster::proto::{self, KeyRecord, PublishOnce, ShardCommand, ShardResponse};
 use cluster::proto::{rejected::Reason, shard_command::Command, shard_response::Response};
 use cluster::protocol::IDEMPOTENCY_KEYS;
-use cluster::{ShardId, hash_of, shard_of};
+use cluster::{ShardId, hash_of};
 use futures_util::future::join_all;
 use mqtt_codec::Publication;
 
@@ -48,11 +48,6 @@ fn hash_parts<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Digest {
 }
 
 impl IdempotencyKey {
-    pub(crate) fn shard(&self, node: &Node) -> ShardId {
-        let sender = format!("{}/{}", self.tenant, self.sender);
-        ShardId(shard_of(&sender, node.cluster.shards().count()))
-    }
-
     /// A hash that stands for the key, its sender and its tenant.
     pub fn hash(&self) -> Bytes {
         let all = hash_parts([&self.tenant, &self.sender, &self.text].map(String::as_bytes));
@@ -127,9 +122,19 @@ impl Node {
         self.cluster.protocol() >= IDEMPOTENCY_KEYS
     }
 
+    /// The shard of a key's hash. Only the hashes of tenant and sender at its beginning count. A
+    /// backup has no names, and may be restored into another number of shards.
+    pub(crate) fn shard_of_key(&self, hash: &[u8]) -> ShardId {
+        let sum: u16 = hash.iter().take(16).map(|byte| u16::from(*byte)).sum();
+        ShardId(sum % self.cluster.shards().count())
+    }
+
     /// Publishes messages of one sender in their order, and waits for all their destinations.
     pub(crate) async fn publish_once(&self, user: &str, mut messages: Vec<KeyedMessage>) -> Vec<KeyedReply> {
-        let Some(shard) = messages.first().map(|first| first.key.key.shard(self)) else {
+        let Some(shard) = messages
+            .first()
+            .map(|first| self.shard_of_key(&first.key.key.hash()))
+        else {
             return Vec::new();
         };
         let topics = messages.iter().map(|one| one.message.publication.topic().clone());

@@ -5,9 +5,11 @@
 //! tenant.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Bound, RangeInclusive};
 
-use cluster_proto::{KeyRecord, PublishOnce, ShardResponse, rejected::Reason, shard_response::Response};
+use cluster_proto::{
+    KeyCopy, KeyRecord, PublishOnce, ShardResponse, rejected::Reason, shard_response::Response,
+};
 use prost::Message;
 
 use super::{ApplyContext, Effect, OutboxBody, Outcome, ShardState, TenantKey, answer, record};
@@ -117,6 +119,24 @@ impl Keys {
 }
 
 impl ShardState {
+    /// The next keys for a backup. A key is left out while its message is in the outbox: the queues
+    /// of the backup might lack that message, and its repeat would then be lost.
+    pub fn key_copies(&self, after: &[u8], max: usize) -> Vec<KeyCopy> {
+        let start = Key::try_from(after).map_or(Bound::Unbounded, Bound::Excluded);
+        let keys = self.keys.records.range::<Key, _>((start, Bound::Unbounded));
+        let copies = keys.filter_map(|(key, _)| {
+            let record = self
+                .keys
+                .get(key)
+                .filter(|one| !self.outbox.contains(one.outbox_number))?;
+            Some(KeyCopy {
+                key: key.to_vec().into(),
+                record: Some(record),
+            })
+        });
+        copies.take(max).collect()
+    }
+
     pub(super) fn publish_once(
         &mut self,
         context: &ApplyContext,
@@ -131,6 +151,8 @@ impl ShardState {
         if self.keys.counts.get(&sender_of(&key)).copied().unwrap_or(0) >= command.keys_max {
             return Err(Reason::QueueFull);
         }
+        // A restored record has a number of another outbox.
+        new.outbox_number = 0;
         if let Some(publication) = command.publication {
             if !record::is_storable(&publication) {
                 return Err(Reason::Malformed);
@@ -142,8 +164,11 @@ impl ShardState {
             new.outbox_number = self.outbox.next_number();
             self.put_in_outbox(OutboxBody::Keyed(message, command.user.into()), "", effects);
         }
-        let step_ms = context.now_ms - context.now_ms % EXPIRY_STEP_MS;
-        new.until_ms = step_ms.saturating_add(EXPIRY_STEP_MS + KEPT_MS);
+        // A restored key brings its own time.
+        if new.until_ms == 0 {
+            let step_ms = context.now_ms - context.now_ms % EXPIRY_STEP_MS;
+            new.until_ms = step_ms.saturating_add(EXPIRY_STEP_MS + KEPT_MS);
+        }
         self.keys.insert(key, &new);
         self.keys.changed.insert(key);
         Ok(answer::of(Response::Key(*new)))

@@ -1,7 +1,7 @@
 //! Backup and restore of sessions for the API. A backup reads all shards one after the other,
 //! whichever node is asked.
 
-use api::encoding::{encode, to_base64};
+use api::encoding::{Encoding, decode, encode, to_base64};
 use api::{Items, SavedSessionsQuery, SavedStreamReader, SavedWill};
 use api::{
     Restore, RestoreOutcome, RestoreResult, SavedMessage, SavedSession, SavedSubscription, SessionLine,
@@ -10,8 +10,8 @@ use api::{
 use axum::Extension;
 use broker::operator::Restored;
 use cluster::proto::{
-    Publication, RestoreMessage, RestoreSession, SavedLine, SessionPart, SessionPlace, StreamPosition,
-    Subscription, Will, session_part::Part,
+    KeyCopy, Publication, RestoreMessage, RestoreSession, SavedLine, SessionPart, SessionPlace,
+    StreamPosition, Subscription, Will, session_part::Part,
 };
 use cluster::{Date, ShardId};
 use prost::Message;
@@ -39,6 +39,9 @@ pub(crate) async fn save_sessions(
         }
     };
     place.with_wills = query.with_wills;
+    if query.only_keys {
+        place.keys_after = Some(hex::decode(&place.client).unwrap_or_default().into());
+    }
     let copies = operator
         .cluster()
         .ops()
@@ -125,13 +128,9 @@ pub(crate) async fn restore_sessions(
 /// Formats a position within a backup for the parameter `after`. The client id comes last, since it
 /// may contain any character.
 fn format_position(shard: u16, place: &SessionPlace) -> String {
-    let SessionPlace {
-        client,
-        from_sequence,
-        end_sequence,
-        ..
-    } = place;
-    format!("{shard}.{from_sequence}.{end_sequence}.{client}")
+    let key = place.keys_after.as_ref().map(hex::encode);
+    let last = key.as_ref().unwrap_or(&place.client);
+    format!("{shard}.{}.{}.{last}", place.from_sequence, place.end_sequence)
 }
 
 fn parse_position(after: &str) -> Option<(u16, SessionPlace)> {
@@ -141,13 +140,14 @@ fn parse_position(after: &str) -> Option<(u16, SessionPlace)> {
         from_sequence: parts.next()?.parse().ok()?,
         end_sequence: parts.next()?.parse().ok()?,
         client: parts.next()?.to_owned(),
-        with_wills: false,
+        ..SessionPlace::default()
     };
     Some((shard, place))
 }
 
 fn line_of(part: Part, now_ms: u64) -> SessionLine {
     match part {
+        Part::Key(key) => SessionLine::Key(to_base64(&key.encode_to_vec())),
         Part::Session(session) => SessionLine::Session(SavedSession {
             client_id: session.client,
             user: session.user,
@@ -207,6 +207,10 @@ fn part_of(item: SessionLine, line: Option<SavedLine>, now_ms: u64) -> Result<Se
             ..RestoreSession::default()
         }),
         SessionLine::Message(message) => Part::Message(Box::new(message_of(message, line, now_ms)?)),
+        SessionLine::Key(text) => {
+            let key = decode(&text, Encoding::Base64).and_then(|bytes| KeyCopy::decode(&bytes[..]).ok());
+            Part::Key(key.ok_or("`key` is damaged")?)
+        }
     };
     Ok(SessionPart { part: Some(part) })
 }
@@ -310,7 +314,7 @@ fn readers(parts: &mut [SessionPart]) -> impl Iterator<Item = &mut StreamPositio
     let parts = parts.iter_mut().flat_map(|part| &mut part.part);
     parts.flat_map(|part| match part {
         Part::Session(session) => &mut session.streams[..],
-        Part::Message(_) => &mut [],
+        Part::Message(_) | Part::Key(_) => &mut [],
     })
 }
 
@@ -319,6 +323,7 @@ fn times(parts: &mut [SessionPart]) -> impl Iterator<Item = &mut u64> {
     let times = parts.iter_mut().filter_map(|part| match part.part.as_mut()? {
         Part::Session(_) => None,
         Part::Message(message) => Some(&mut message.publication.as_mut()?.as_of_ms),
+        Part::Key(key) => Some(&mut key.record.as_mut()?.until_ms),
     });
     times.filter(|time_ms| **time_ms > 0)
 }
@@ -353,6 +358,7 @@ fn name_of(line: &SessionLine) -> (String, Option<u64>) {
     match line {
         SessionLine::Session(session) => (session.client_id.clone(), None),
         SessionLine::Message(message) => (message.client_id.clone(), Some(message.sequence)),
+        SessionLine::Key(_) => (String::new(), None),
     }
 }
 
@@ -378,7 +384,7 @@ mod tests {
                 client: client.to_owned(),
                 from_sequence: 7,
                 end_sequence: u64::MAX,
-                with_wills: false,
+                ..SessionPlace::default()
             };
             assert_eq!(parse_position(&format_position(3, &place)), Some((3, place)));
         }

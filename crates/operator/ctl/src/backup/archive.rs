@@ -61,6 +61,9 @@ pub(super) enum Section {
     Retained,
     /// Sessions, streams and groups.
     Sessions,
+    /// Idempotency keys. Read first and restored last, so that no key lacks its message. Only a whole
+    /// backup of a cluster with keys has it, so it is not in `ALL`.
+    Keys,
 }
 
 impl Section {
@@ -79,7 +82,7 @@ impl Section {
 
     pub(super) fn as_str(self) -> &'static str {
         [
-            "offsets", "timers", "rules", "bans", "users", "login", "retained", "sessions",
+            "offsets", "timers", "rules", "bans", "users", "login", "retained", "sessions", "keys",
         ][self as usize]
     }
 
@@ -91,7 +94,7 @@ impl Section {
             Self::Bans => Part::Bans,
             Self::Users | Self::Login => Part::Users,
             Self::Retained => Part::Retained,
-            Self::Sessions => Part::Sessions,
+            Self::Sessions | Self::Keys => Part::Sessions,
         }
     }
 
@@ -101,7 +104,7 @@ impl Section {
             .as_str()
             .is_some_and(|id| id.len() == CLUSTER_ID_DIGITS);
         match self {
-            Self::Offsets | Self::Rules | Self::Login => is_cluster && head["tenant"].is_null(),
+            Self::Offsets | Self::Rules | Self::Login | Self::Keys => is_cluster && head["tenant"].is_null(),
             Self::Timers | Self::Bans | Self::Users => is_cluster,
             Self::Retained | Self::Sessions => true,
         }
@@ -330,6 +333,7 @@ impl Archive {
         let mut sections: Vec<_> = self.sections.iter().filter_map(|(section, _)| *section).collect();
         // The messages of both need their subscribers.
         sections.sort_by_key(|section| matches!(section, Section::Offsets | Section::Timers));
+        sections.sort_by_key(|section| *section == Section::Keys);
         sections
     }
 

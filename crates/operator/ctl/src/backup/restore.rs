@@ -15,7 +15,7 @@ use super::exact::Removals;
 use super::opening::{self, OpeningFlags};
 use super::record::LineRecord;
 use super::retained::Selection;
-use super::{Outcome, access, directory, named, offsets, once, retained, timers};
+use super::{Outcome, access, directory, keys, named, offsets, once, retained, timers};
 use crate::arguments::{ProgressFlag, duration};
 use crate::backup_lines::BackupLines;
 use crate::backup_pace::Pace;
@@ -155,12 +155,19 @@ pub(super) fn restore_archive(
     }
     let restore = Restore::prepare(ctl, flags, archive, &sections, exact).context("nothing was restored")?;
     let mut reader = archive.reader()?;
+    let mut has_all_messages = flags.only.is_empty();
     for section in sections {
+        // The repeat of a missing message would be acknowledged, and lost.
+        if section == Section::Keys && !has_all_messages {
+            all.text += "left out: the idempotency keys, which need all messages\n";
+            continue;
+        }
         let name = section.as_str();
         let outcome = reader
             .lines_of(section)
             .and_then(|lines| restore.section(section, lines))
             .with_context(|| format!("the restore stopped at the part `{name}`, and can be repeated"))?;
+        has_all_messages &= outcome.is_complete || section == Section::Offsets;
         all.is_complete &= outcome.is_complete;
         all.json[name] = outcome.json;
         all.text += &outcome.text;
@@ -290,6 +297,12 @@ impl<'a> Restore<'a> {
                 };
                 access::restore_list(ctl, list, exact, &self.changes.users, &record, lines, progress)
             }
+            Section::Keys => keys::restore(
+                ctl,
+                &archive.head,
+                Pace::new(flags.rate, status.awaits_restore),
+                lines,
+            ),
             Section::Login => access::restore_login(ctl, lines),
             Section::Retained => {
                 let mut selection = flags.retained.clone();

@@ -157,6 +157,7 @@ impl<'a> Restoring<'a> {
             }
             SessionLine::Session(session) => session.client_id,
             SessionLine::Message(message) => message.client_id,
+            SessionLine::Key(_) => return Err(line.wrong("a key is no part of a session")),
         };
         let readers = value
             .pointer_mut("/session/streams")

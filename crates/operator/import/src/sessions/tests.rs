@@ -39,6 +39,7 @@ fn convert(database: Database<'_>, allows_unfinished: bool) -> Converted {
         match line {
             SessionLine::Session(session) => result.sessions.push(session),
             SessionLine::Message(message) => result.queued.push(message),
+            SessionLine::Key(key) => panic!("an import has no keys: {key}"),
         }
     }
     result

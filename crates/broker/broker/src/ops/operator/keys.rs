@@ -28,7 +28,7 @@ impl Operator {
         };
         let command = cluster::command(Command::PublishOnce(key.command(&self.node, cancelled)));
         let shards = self.node.cluster.shards();
-        let shard = key.shard(&self.node);
+        let shard = self.node.shard_of_key(&key.hash());
         let answer = shards.request(shard, command).await;
         match answer.map_err(|error| error.to_string())?.response {
             Some(Response::Key(first)) if shards.outbox_delivered(shard, first.outbox_number).await => {

@@ -1,14 +1,15 @@
 //! Restores sessions from a backup. Existing sessions keep what they have, and restored
 //! subscriptions are announced to all nodes.
 //!
-//! A backup consists of parts: each is a session or one of its queued messages. The parts of a
+//! A backup consists of parts: each is a session, a queued message or a key. The parts of a
 //! shard are committed in order, and repeating one does no harm. A message that many sessions wait
 //! for is named by its digest, so that each shard stores it once.
 
 use bytes::Bytes;
 use cluster::proto::{
-    RestoreLimits, RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse, ShareMember,
-    Size, Tracking, rejected::Reason, session_part::Part, shard_command::Command, shard_response::Response,
+    PublishOnce, RestoreLimits, RestoreMessage, RestoreSession, SessionPart, ShardCommand, ShardResponse,
+    ShareMember, Size, Tracking, rejected::Reason, session_part::Part, shard_command::Command,
+    shard_response::Response,
 };
 use cluster::{LogIndex, NamedBody, ProposeError, ShardId, Unannounced};
 use futures_util::future::join_all;
@@ -18,6 +19,7 @@ use mqtt_codec::{DecodeLimits, Publication};
 use mqtt_topic::{SubscriptionFilter, TopicName};
 
 use super::Operator;
+use super::keys::KEYS_NEED_UPGRADE;
 use super::publish::explain;
 use crate::limits::queue_memory::LARGE_BYTES;
 use crate::routing::message::from_stored;
@@ -200,6 +202,17 @@ impl Operator {
                     .sum();
                 (shard, Command::RestoreMessage(message), bytes)
             }
+            Some(Part::Key(_)) if !self.node.has_keys() => return Err(KEYS_NEED_UPGRADE.to_owned()),
+            Some(Part::Key(copy)) => {
+                let shard = self.node.shard_of_key(&copy.key);
+                let command = PublishOnce {
+                    key: copy.key,
+                    record: copy.record.map(Box::new),
+                    keys_max: u32::MAX,
+                    ..PublishOnce::default()
+                };
+                (shard, Command::PublishOnce(command), 0)
+            }
             None => return Err("neither a session nor a message".to_owned()),
         };
         Ok((shard, cluster::command(command), bytes))
@@ -378,6 +391,7 @@ fn outcome_of(response: ShardResponse, shard: ShardId, unannounced: &mut Option<
                 _ => Restored::Done,
             }
         }
+        Some(Response::Key(_)) => Restored::Done,
         Some(Response::Appended(appended)) if appended.sessions > 0 => Restored::Done,
         Some(Response::Appended(appended)) if appended.dropped > 0 => Restored::NoRoom,
         Some(Response::Appended(_) | Response::Done(_)) => Restored::Known,

@@ -25,6 +25,13 @@ impl Shard {
         mut place: SessionPlace,
         now_ms: u64,
     ) -> Result<SessionCopies, StorageError> {
+        if let Some(after) = &place.keys_after {
+            let keys = self.read(|state| state.key_copies(after, PARTS_MAX));
+            place.keys_after = keys.last().map(|last| last.key.clone());
+            let parts = keys.into_iter().map(session_part::Part::Key).map(part).collect();
+            let next = place.keys_after.is_some().then_some(place);
+            return Ok(SessionCopies { parts, next });
+        }
         let mut parts = Vec::new();
         let mut bytes = 0;
         let mut entry = DecodedEntry::default();
@@ -39,7 +46,7 @@ impl Shard {
                     client: session.client.to_string(),
                     from_sequence: 0,
                     end_sequence: session.next_sequence,
-                    with_wills: place.with_wills,
+                    ..place
                 };
                 let session = session_part(session, now_ms);
                 bytes += session.encoded_len();
