@@ -1921,7 +1921,7 @@ pub struct KeyRecord {
     /// The key was cancelled before any message had it.
     #[prost(bool, tag = "5")]
     pub is_cancelled: bool,
-    /// Set by the shard, as is the next field.
+    /// Set by the shard, as is the next field. A restored key brings its own time.
     #[prost(uint64, tag = "6")]
     pub until_ms: u64,
     #[prost(uint64, tag = "7")]
@@ -5529,6 +5529,9 @@ pub struct SessionPlace {
     /// Also read retained wills, and the clean sessions that have one.
     #[prost(bool, tag = "4")]
     pub with_wills: bool,
+    /// Read the idempotency keys behind this one, and no sessions. Since protocol 10.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub keys_after: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionCopies {
@@ -5541,7 +5544,7 @@ pub struct SessionCopies {
 /// The command that restores this part. `backup` and the limits are 0.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionPart {
-    #[prost(oneof = "session_part::Part", tags = "1, 2")]
+    #[prost(oneof = "session_part::Part", tags = "1, 2, 3")]
     pub part: ::core::option::Option<session_part::Part>,
 }
 /// Nested message and enum types in `SessionPart`.
@@ -5552,7 +5555,17 @@ pub mod session_part {
         Session(super::RestoreSession),
         #[prost(message, tag = "2")]
         Message(::prost::alloc::boxed::Box<super::RestoreMessage>),
+        #[prost(message, tag = "3")]
+        Key(super::KeyCopy),
     }
+}
+/// An idempotency key, as in `PublishOnce`. Backups have this encoding, with a date in `until_ms`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyCopy {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<KeyRecord>,
 }
 /// Asks a shard's leader to store those of these messages that the shard lacks. So nodes that want
 /// the same message do not each write it to the log. Answered with `done`.
