@@ -239,7 +239,7 @@ async fn a_restored_key_answers_its_repeat_and_cancels_its_command() -> Result<(
 
     let restored = start()?;
     for _ in 0..2 {
-        ctl(restored.admin_addr(), "restore -", &backup)?;
+        ctl(restored.admin_addr(), "restore", &backup)?;
     }
     assert_eq!(publish(&restored, "open")?, first);
     expect(
