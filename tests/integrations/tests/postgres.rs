@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use harness::{Daemon, Message, Postgres, free_address, unprivileged, wait_for};
+use harness::{Daemon, Message, Postgres, free_address, unprivileged, wait_for, write_peer_certificate};
 use tokio::task::block_in_place;
 
 use crate::common::*;
