@@ -418,6 +418,15 @@ groups:
           summary: Messages have control characters
           description: Subscribers may get them changed, or not at all. `flotilla ctl overview` names the publishers; see `mqtt.control_characters`.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaControlCharacters.md'
+      - alert: FlotillaClientsThrottled
+        expr: sum by (namespace, release) (increase(flotilla_rate_limited_total{job="flotilla",kind=~"messages|bytes|delivered_messages|delivered_bytes|tenant"}[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Clients are throttled
+          description: Rate limits delay their messages. `flotilla ctl refusals --kind throttle` names the clients and the limits.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaClientsThrottled.md'
       - alert: FlotillaTopicChecksFail
         expr: increase(flotilla_auth_http_topics_total{job="flotilla",result="unavailable"}[15m]) > 0
         for: 1m
@@ -562,6 +571,18 @@ groups:
           summary: "{{ $labels.stream }} reaches its size limit in {{ $value | humanizeDuration }}"
           description: At its bytes_max, it loses messages. The forecast uses the last 15 minutes.
           runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaStreamNearLimit.md'
+      - alert: FlotillaDeclarationFailed
+        expr: |
+          max by (namespace, release, integration) (
+            flotilla_integration_undeclared{job="flotilla"} or flotilla_config_streams_undeclared{job="flotilla"}
+          ) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ or $labels.integration "A stream or group" }} of the configuration is not declared'
+          description: If it is new, it collects no messages. The node's log has the reason.
+          runbook_url: '{{ with query "flotilla:runbooks" }}{{ or $externalLabels.flotilla_runbooks (first . | label "url") }}{{ end }}/FlotillaDeclarationFailed.md'
       - alert: FlotillaGroupWithoutBacklog
         expr: max by (namespace, release) (flotilla_stream_groups_without_backlog{job="flotilla"}) > 0
         for: 5m

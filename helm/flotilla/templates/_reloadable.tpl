@@ -6,6 +6,7 @@ limits:
   - connections_max
   - connections_per_address_max
   - connections_per_user_max
+  - sessions_per_user_max
   - publish_messages_per_second_max
   - publish_bytes_per_second_max
   - deliver_messages_per_second_max
@@ -25,6 +26,7 @@ limits:
   - retained_bytes_per_user_max
   - timers_per_user_max
   - timer_bytes_per_user_max
+  - idempotency_keys_per_sender_max
   - filters_per_packet_max
   - receive_maximum
   - in_flight_max
@@ -36,6 +38,7 @@ limits:
   - will_delay_max
   - keep_alive_max
   - connects_per_second_max
+  - kinds
 tenants:
   - connections_max
   - sessions_max
