@@ -18,7 +18,12 @@ rules = 'FILES/rules'
 [mqtt]
 delayed_messages = true
 ";
-const RULES: &str = "allow all pumps/${claim.pumps}/# group=owners\nallow all # user=backend\n";
+/// Only a token tells who is staff, so a message is judged rightly only with its author's groups.
+const RULES: &str = "\
+allow all pumps/${claim.pumps}/# group=owners
+allow all # user=backend
+allow all # group=staff
+";
 
 fn ctl(world: &World, line: &str) -> Result<String> {
     harness::ctl(world.broker.admin_addr(), line, "")
@@ -36,10 +41,14 @@ fn with_owner(config: &str) -> Result<World> {
     Ok(world)
 }
 
-/// Connects with a token that names these pumps.
+/// Connects with a token that names these pumps. Anna's is too large to be stored with a message.
 async fn log_in(world: &World, user: &str, pumps: Value, options: ConnectOptions) -> Result<Client> {
+    let others = (0..60).filter(|_| user == "anna");
+    let mut groups: Vec<String> = others.map(|number| format!("{number:080}")).collect();
+    groups.push("owners".to_owned());
+    let groups = json!(groups);
     let token = token(
-        &format!(r#""sub":"{user}","groups":["owners"],"pumps":{pumps}"#),
+        &format!(r#""sub":"{user}","groups":{groups},"pumps":{pumps}"#),
         3600,
     );
     world.client(("token", &token), options).await

@@ -4,14 +4,18 @@
 //! The rules may change before a will is published. They are then applied to the author, since the
 //! client is gone.
 
+use std::collections::BTreeSet;
+
 use access::{Certificate, Principal};
-use cluster::Cluster;
 use cluster::proto::{Author, CertificateNames, Claim};
+use cluster::protocol::STORED_CLAIMS;
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 
+use crate::node::Node;
+
 /// Maximum size of a stored principal, since wills are replicated. A will whose principal is larger
-/// is stored without it.
+/// is stored without it, or as [`of_owner`] reduces it.
 const BYTES_MAX: usize = 4096;
 
 /// Returns the author to store with a will or a timer, whose topic lacks the tenant's prefix.
@@ -43,25 +47,54 @@ pub(crate) fn of_message(principal: &Principal, topic: &TopicName, qos: QoS, ret
     }))
 }
 
-/// Returns the author of a timer or an unreleased QoS 2 message, if its user has stored claims. It
-/// lacks the token's claims of those names, which must not count again when the user is removed.
+/// Returns the author of a message that a stored claim may have to stop: its user has one, or its
+/// token has a value that one may replace. It always has all that the present rules can ask for.
+///
+/// Stored claims appear without values, so the token's do not count again when the user is removed.
 pub(crate) fn of_owner(
-    cluster: &Cluster,
-    principal: &Principal,
+    node: &Node,
+    client: &Principal,
     topic: &TopicName,
     qos: QoS,
     retain: bool,
 ) -> Option<Box<Author>> {
-    let user = principal.user.as_deref()?;
-    let stored = cluster.read_access(|state| state.claims().of(user).to_vec());
-    if stored.is_empty() {
+    let user = client.user.as_deref()?;
+    let stored = node.cluster.read_access(|state| state.claims().of(user).to_vec());
+    if stored.is_empty() && (client.claims.is_empty() || node.cluster.protocol() < STORED_CLAIMS) {
         return None;
     }
-    let mut principal = principal.clone();
-    for claim in &stored {
-        principal.claims.remove(claim.name());
+    let mut kept = client.clone();
+    if stored.is_empty() || size(client) > BYTES_MAX {
+        reduce(node, &mut kept, topic);
     }
-    Some(of_message(&principal, topic, qos, retain))
+    for claim in &stored {
+        kept.claims.insert(claim.name().to_owned(), Vec::new());
+    }
+    if kept.claims.is_empty() {
+        return None;
+    }
+    let author = of_message(&kept, topic, qos, retain);
+    Some(if is_partial(&author) {
+        Box::new(whole(&kept))
+    } else {
+        author
+    })
+}
+
+/// Removes the groups and the values of claims that neither the topic nor a rule's condition has.
+fn reduce(node: &Node, client: &mut Principal, topic: &TopicName) {
+    let rules = node.authenticator.rules_of(client);
+    let named: BTreeSet<&str> = rules.iter().flat_map(|rules| rules.named_values()).collect();
+    client.groups.retain(|group| named.contains(group.as_str()));
+    client.claims.retain(|_, values| {
+        values.retain(|value| named.contains(value.as_str()) || topic.as_str().contains(value.as_str()));
+        !values.is_empty()
+    });
+}
+
+/// Whether an author has only a user name, because its principal was too large.
+pub(crate) fn is_partial(author: &Author) -> bool {
+    author.address.is_empty()
 }
 
 /// Whether the client's `acl` has allowed the will, so that no rule applies.
@@ -71,6 +104,10 @@ pub(crate) fn is_allowed_by_acl(author: &Author) -> bool {
 
 /// The principal in its stored form; `None` if it is too large.
 pub(crate) fn of(principal: &Principal) -> Option<Author> {
+    (size(principal) <= BYTES_MAX).then(|| whole(principal))
+}
+
+fn whole(principal: &Principal) -> Author {
     let Principal {
         user,
         tenant,
@@ -87,10 +124,7 @@ pub(crate) fn of(principal: &Principal) -> Option<Author> {
         name: name.clone(),
         values: values.clone(),
     };
-    if size(principal) > BYTES_MAX {
-        return None;
-    }
-    Some(Author {
+    Author {
         user: user.clone(),
         tenant: tenant.clone(),
         client_id: client_id.clone(),
@@ -106,7 +140,7 @@ pub(crate) fn of(principal: &Principal) -> Option<Author> {
             fingerprint: certificate.fingerprint.clone(),
             is_expired: certificate.is_expired,
         }),
-    })
+    }
 }
 
 /// Total size of all strings.

@@ -242,6 +242,11 @@ pub trait Authenticator: Send + Sync + 'static {
         principal.groups.clone()
     }
 
+    /// The sets of rules that apply to a client.
+    fn rules_of(&self, _principal: &Principal) -> Vec<Arc<Rules>> {
+        Vec::new()
+    }
+
     /// Whether access rules are configured.
     fn has_rules(&self) -> bool {
         false

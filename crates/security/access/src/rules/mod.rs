@@ -137,6 +137,15 @@ impl Rules {
         self.rules.iter().any(is_new)
     }
 
+    /// The groups and the values of claims that conditions ask for.
+    pub fn named_values(&self) -> impl Iterator<Item = &str> {
+        let conditions = self.rules.iter().flat_map(|rule| &rule.conditions);
+        conditions.filter_map(|condition| match condition {
+            Condition::Group(value) | Condition::Claim { value, .. } => Some(value.as_str()),
+            _ => None,
+        })
+    }
+
     /// Whether there are no rules, so that everything is denied.
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()

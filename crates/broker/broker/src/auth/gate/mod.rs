@@ -345,11 +345,16 @@ impl Authenticator for Gates {
         self.all().for_each(|gate| gate.forget_answers());
     }
 
-    fn groups(&self, principal: &Principal) -> Vec<String> {
+    fn rules_of(&self, principal: &Principal) -> Vec<Arc<Rules>> {
         let gate = self.of_client(principal);
-        let principal = gate.with_stored_attributes(principal);
+        let of_file = gate.policy.load().rules.clone();
+        gate.stored_rules().into_iter().chain(of_file).collect()
+    }
+
+    fn groups(&self, principal: &Principal) -> Vec<String> {
+        let principal = self.of_client(principal).with_stored_attributes(principal);
         let mut groups = principal.groups.clone();
-        for rules in gate.stored_rules().iter().chain(&gate.policy.load().rules) {
+        for rules in self.rules_of(&principal) {
             groups.extend(rules.groups(&principal).into_iter().map(str::to_owned));
         }
         groups

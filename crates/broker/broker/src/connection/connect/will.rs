@@ -73,9 +73,13 @@ async fn check(
         return Ok(None);
     }
     let principal = &access.login.principal;
-    let author = author::of_message(principal, &own.topic, will.qos, will.retain);
+    let of_owner = || author::of_owner(node, principal, &own.topic, will.qos, will.retain);
+    let mut author = author::of_message(principal, &own.topic, will.qos, will.retain);
+    if author::is_partial(&author) {
+        author = of_owner().unwrap_or(author);
+    }
     if let Some(timer) = &mut timer {
-        timer.author = author::of_owner(&node.cluster, principal, &own.topic, will.qos, will.retain);
+        timer.author = of_owner();
     }
     if let Some(tenant) = &access.tenant {
         let entered = tenant.enter(will.publication, node.topic_bounds(), &mut None);

@@ -190,9 +190,8 @@ fn ask(client: &mut Client, operation: &mut Operation, publish: PendingPublish) 
 /// The author of a message that is published later, if a removed value may have to stop it.
 /// `topic` is in the tenant's view.
 pub(super) fn author_of(client: &Client, topic: &TopicName, message: &LiveMessage) -> Option<Box<Author>> {
-    let cluster = &client.node.cluster;
     let principal = &client.access.login.principal;
-    author::of_owner(cluster, principal, topic, message.qos, message.retain)
+    author::of_owner(&client.node, principal, topic, message.qos, message.retain)
 }
 
 #[cold]

@@ -24,8 +24,12 @@ use crate::observe::refusals::Refused;
 /// client disconnected. A timer is checked only if its user has stored claims, or had some.
 pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
     let stored = &message.publication;
+    // A claim without values stands for one that was stored when the message was accepted.
+    let is_owner = |author: &&Author| {
+        author.claims.iter().any(|claim| claim.values.is_empty()) || has_claims(node, author.user())
+    };
     let (author, timer) = match &message.kind {
-        OutboxKind::Plain => (stored.author.as_deref(), None),
+        OutboxKind::Plain => (stored.author.as_deref().filter(is_owner), None),
         // A suspension discards wills, but misses delayed ones and those of a failed node.
         OutboxKind::Will(_) if bans::suspension(&node.cluster, &stored.publisher).is_some() => {
             node.metrics.lost(Loss::Banned, &stored.publisher, 1);
@@ -36,7 +40,7 @@ pub(super) fn is_allowed(node: &Node, message: &OutboxMessage) -> bool {
         // The rules were checked when these were published.
         OutboxKind::Shared(_) | OutboxKind::Keyed(_) => return true,
         OutboxKind::Fired(timer) if !may_fire(node, &stored.publisher, &timer.user) => return false,
-        OutboxKind::Fired(timer) => (timer.author.as_deref(), Some(&**timer)),
+        OutboxKind::Fired(timer) => (timer.author.as_deref().filter(is_owner), Some(&**timer)),
     };
     let auth = &node.config.auth;
     let is_decided = match (author, timer) {
