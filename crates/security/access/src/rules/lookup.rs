@@ -28,6 +28,8 @@ pub(super) enum Place {
         before: String,
         after: String,
     },
+    /// Any first level that begins with this text. The text is the value.
+    Prefix(String),
     /// The condition `claim.NAME=VALUE`.
     Condition(String),
 }
@@ -40,6 +42,7 @@ impl Lookup {
                 let level = topic.split('/').nth(*index)?;
                 level.strip_prefix(before.as_str())?.strip_suffix(after.as_str())
             }
+            Place::Prefix(text) => topic.starts_with(text.as_str()).then_some(text.as_str()),
             Place::Condition(value) => Some(value),
         }
     }
@@ -70,7 +73,7 @@ impl Lookups {
     #[inline]
     pub(super) fn filter_for<'a>(&self, filter: &'a TopicFilter, topic: &str) -> Cow<'a, TopicFilter> {
         if let Some(lookup) = self.0.first()
-            && matches!(lookup.place, Place::Level { index: 0, .. })
+            && matches!(lookup.place, Place::Level { index: 0, .. } | Place::Prefix(_))
             && let Some(rest) = filter.as_str().strip_prefix('$')
             && let Some(level) = topic.split('/').next().filter(|level| level.starts_with('$'))
             && let Ok(filled) = TopicFilter::parse(format!("{level}{rest}").into())
@@ -254,6 +257,17 @@ mod tests {
         assert_eq!(allowed("allow all $dev${claim.x}/#"), [true, false, false]);
         let denial = "deny all $dev${claim.x}/#\nallow all $dev1/#\nallow all $dev2/#\nallow all #";
         assert_eq!(allowed(denial), [false, true, true]);
+    }
+
+    #[test]
+    fn an_unfit_or_unknown_name_is_widened_within_the_dollar_topics_of_its_rule() {
+        let unfit = Principal::named("a/b", "c", [127, 0, 0, 1].into());
+        let rules = permissions("deny all $dev%u/#\nallow all $dev1/#\nallow all $x/#", &unfit);
+        assert!(!rules.may_publish(&topic("$dev1/a")) && rules.may_publish(&topic("$x/a")));
+        assert!(!rules.may_subscribe(&TopicFilter::parse("$dev1/#".into()).unwrap()));
+        let rules = Rules::parse("allow all $dev${cn}/a").unwrap();
+        let might = ["$dev1/a", "$dev1/b", "$x/a"].map(|text| rules.might_publish(&anna(), &topic(text)));
+        assert_eq!(might, [true, false, false]);
     }
 
     proptest! {

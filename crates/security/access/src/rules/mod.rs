@@ -174,7 +174,8 @@ impl Rules {
             if held.contains(&Some(false)) {
                 continue;
             }
-            let Some(((filter, lookups), is_exact)) = rule.topics.fill_unknown(principal, rule.effect) else {
+            let filled = rule.topics.fill_unknown(principal, rule.effect, topic.as_str());
+            let Some(((filter, lookups), is_exact)) = filled else {
                 continue;
             };
             let filter = lookups.filter_for(&filter, topic.as_str());

@@ -143,17 +143,23 @@ impl Template {
             if index > 0 {
                 text.push('/');
             }
+            let dollar = dollar_prefix(level, index);
             match fill_level(level, index, principal, effect, choice) {
                 Filled::Text(level) => text.push_str(&level),
                 Filled::Lookup(lookup) => {
-                    let is_dollar = index == 0 && starts_with_dollar(level);
-                    text.push(if is_dollar { '$' } else { '+' });
+                    text.push(if dollar.is_some() { '$' } else { '+' });
                     lookups.push(lookup);
                 }
                 Filled::Missing => return None,
                 Filled::Unfit if effect == Effect::Allow => return None,
                 // The filter to be denied cannot be written, so a wider one is denied.
                 Filled::Unfit => {
+                    if let Some(prefix) = dollar {
+                        let (claim, place) = (ClaimValues::new(""), Place::Prefix(prefix.to_owned()));
+                        claim.insert(prefix, 0);
+                        lookups.push(Lookup { claim, place });
+                        text.push_str("$/");
+                    }
                     text.push('#');
                     break;
                 }
@@ -163,11 +169,13 @@ impl Template {
     }
 
     /// Like `fill_each`, for a client that has disconnected: unknown names become wildcards. Also
-    /// returns whether the filter is exact.
+    /// returns whether the filter is exact. No wildcard matches a leading `$`, so the first level of
+    /// `topic` stands in there.
     pub(super) fn fill_unknown(
         &self,
         principal: &Principal,
         effect: Effect,
+        topic: &str,
     ) -> Option<((TopicFilter, Lookups), bool)> {
         let is_known = |part: &Part| match part {
             Part::Claim(name) => principal.stored_claim(name).is_some(),
@@ -177,14 +185,13 @@ impl Template {
             Self::Places(levels) if !levels.iter().flatten().all(is_known) => levels,
             _ => return Some((self.fill(principal, effect, &[])?, true)),
         };
-        let any = |level: &Vec<Part>| {
-            if level.iter().all(is_known) {
-                level.clone()
-            } else {
-                vec![Part::Text("+".to_owned())]
-            }
+        let first = topic.split('/').next().unwrap_or_default();
+        let any = |(index, level): (usize, &Vec<Part>)| match dollar_prefix(level, index) {
+            _ if level.iter().all(is_known) => level.clone(),
+            Some(prefix) if first.starts_with(prefix) => vec![text_part(first)],
+            _ => vec![text_part("+")],
         };
-        let widened = Self::Places(levels.iter().map(any).collect());
+        let widened = Self::Places(levels.iter().enumerate().map(any).collect());
         Some((widened.fill(principal, effect, &[])?, false))
     }
 }
@@ -288,15 +295,18 @@ fn fill_level(
         };
         return Filled::Lookup(Lookup { claim, place });
     }
-    if index == 0 && is_filled && text.starts_with('$') && !starts_with_dollar(level) {
+    if index == 0 && is_filled && text.starts_with('$') && dollar_prefix(level, index).is_none() {
         return Filled::Unfit;
     }
     Filled::Text(text)
 }
 
-/// Whether the rule itself begins with `$`.
-fn starts_with_dollar(level: &[Part]) -> bool {
-    matches!(level.first(), Some(Part::Text(text)) if text.starts_with('$'))
+/// The text with which a first level begins, if the rule itself begins with `$`.
+fn dollar_prefix(level: &[Part], index: usize) -> Option<&str> {
+    match level.first() {
+        Some(Part::Text(text)) if index == 0 && text.starts_with('$') => Some(text),
+        _ => None,
+    }
 }
 
 fn parts(text: &str, style: Style) -> Result<Vec<Part>, String> {
