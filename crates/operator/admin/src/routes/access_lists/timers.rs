@@ -128,7 +128,7 @@ pub(super) async fn left_by(operator: &Operator, scope: &Scope, user: &str, are_
         None => "`flotilla ctl users remove --cancel-timers NAME` (API: cancel_timers=true)",
     };
     Some(format!(
-        "user {user:?} {pending}, which will still fire: see `flotilla ctl timers --user NAME`. To cancel timers, \
-         run {command}"
+        "user {user:?} {pending}, which will still fire unless its stored claims are needed: see \
+         `flotilla ctl timers --user NAME`. To cancel timers, run {command}"
     ))
 }
