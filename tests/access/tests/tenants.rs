@@ -659,3 +659,23 @@ async fn one_tenant_cannot_use_up_the_groups_and_its_lack_is_an_alarm() -> Resul
     ensure!(overview.contains("10 groups have no backlog"), "{overview}");
     Ok(())
 }
+
+#[tokio::test]
+async fn an_operator_cancels_a_key_within_the_tenant_that_it_names() -> Result<()> {
+    let world = tenants("")?;
+    let cancel = |sender: &str| {
+        let line = format!("cancel --idempotency-key late --sender {sender}");
+        let error = harness::ctl(world.broker.admin_addr(), &line, "").err();
+        error.map(|error| format!("{error:#}")).unwrap_or_default()
+    };
+    ensure!(cancel("user:anna").contains("needs its tenant"));
+    ensure!(cancel("acme/user:anna").contains("has not used the key"));
+    for (tenant, is_refused) in [("acme", true), ("globex", false)] {
+        let mut client = world.of(tenant, ConnectOptions::v5("app")).await?;
+        let late = Message::new("a", "x")
+            .qos(1)
+            .user_property("idempotency-key", "late");
+        ensure!(client.publish(late).await?.is_error() == is_refused, "{tenant}");
+    }
+    Ok(())
+}

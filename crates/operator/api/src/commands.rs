@@ -14,7 +14,7 @@ pub struct CancelCommand {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotency_key: Option<String>,
     /// The owner of the key: `token:NAME`, `user:NAME`, or `client:ID` for an anonymous client.
-    /// Default: the caller.
+    /// With tenants, an operator puts `TENANT/` in front, or `/` for none. Default: the caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender: Option<String>,
     /// The only receiver for which it is cancelled. Default: all.

@@ -18,7 +18,8 @@ pub(crate) struct CancelCommandFlags {
     /// The key with which it was published, in place of the id. This also cancels its timer.
     #[arg(long, value_name = "KEY", conflicts_with_all = ["id", "client"])]
     idempotency_key: Option<String>,
-    /// The owner of the key, if that is not you: `token:NAME`, `user:NAME` or `client:ID`.
+    /// The owner of the key, if that is not you: `token:NAME`, `user:NAME` or `client:ID`. With
+    /// tenants, an operator puts `TENANT/` in front, or `/` for none.
     #[arg(long, requires = "idempotency_key")]
     sender: Option<String>,
     /// Cancel it only for the device with this client id.

@@ -16,6 +16,7 @@ use crate::scope::Scope;
 
 /// Longer than any id that the broker makes.
 const ID_BYTES_MAX: usize = 100;
+const NEEDS_TENANT: &str = "`sender` needs its tenant: write `TENANT/user:NAME`, or `/user:NAME` for none";
 
 pub(crate) async fn cancel_command(
     scope: Scope,
@@ -28,7 +29,18 @@ pub(crate) async fn cancel_command(
     let mut answer = CancelledCommand::default();
     if let Some(text) = request.idempotency_key {
         let mut key = granted.key(text);
-        key.sender = request.sender.unwrap_or(key.sender);
+        if let Some(sender) = request.sender {
+            key.sender = sender;
+            if key.tenant.is_empty() && operator.tenant_settings().is_on() {
+                // A guess at the tenant would close another key, and report that as a success.
+                let parts = key
+                    .sender
+                    .split_once('/')
+                    .filter(|(tenant, _)| !tenant.contains(':'));
+                let (tenant, sender) = parts.ok_or_else(|| AdminError::invalid(NEEDS_TENANT))?;
+                (key.tenant, key.sender) = (tenant.to_owned(), sender.to_owned());
+            }
+        }
         cancel_key(&operator, &key, &mut query, &mut answer).await?;
     }
     if query.id.is_empty() {
