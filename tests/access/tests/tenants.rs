@@ -679,3 +679,13 @@ async fn an_operator_cancels_a_key_within_the_tenant_that_it_names() -> Result<(
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_sessions_of_a_user_are_limited_in_each_tenant_apart() -> Result<()> {
+    let config = format!("{BY_CLAIM}[limits]\nsessions_per_user_max = 1\n");
+    let world = world_alone(&[("key", SECRET)], &config)?;
+    let _first = world.of_each(|| ConnectOptions::v5("a").persistent()).await?;
+    let second = ConnectOptions::v5("b").credentials("anna", token_of("\"acme\"").as_bytes());
+    ensure!(world.refusal(second).await? == ReasonCode::QuotaExceeded);
+    Ok(())
+}

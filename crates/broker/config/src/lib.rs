@@ -161,7 +161,7 @@ section! {
         /// Connections of this node by one authenticated user. Further ones are refused with 0x97
         /// (quota exceeded). 0: no limit.
         connections_per_user_max: u32 = 0, 0 => 10_000_000;
-        /// Sessions of one authenticated user without a tenant in the whole cluster, connected or
+        /// Sessions of one authenticated user in the whole cluster, connected or
         /// not. At the limit, a client without a stored session is refused with 0x97 (quota
         /// exceeded). Clients that connect at the same moment may exceed it. 0: no limit.
         sessions_per_user_max: u32 = 0, 0 => 100_000_000;

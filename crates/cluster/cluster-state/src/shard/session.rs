@@ -355,7 +355,8 @@ pub(crate) struct Sessions {
     /// Number of sessions by the part of their client id before the first slash. Sessions without a
     /// slash are not counted.
     spaces: BTreeMap<Box<str>, u64>,
-    /// Number of sessions by the hash of their user's name. Never iterated.
+    /// Number of sessions by the hash of their user's name, and also by that of `SPACE\0NAME`.
+    /// Never iterated.
     users: hash_maps::HashMap<u64, u64>,
     slots: Vec<Slot>,
     free: Vec<SessionId>,
@@ -421,25 +422,28 @@ impl Sessions {
         self.users.get(&hash_of(user)).copied().unwrap_or_default()
     }
 
-    fn count_user(&mut self, user: &str, change: i64) {
-        let key = hash_of(user);
-        let count = self.users.entry(key).or_default();
-        *count = count.saturating_add_signed(change);
-        if *count == 0 {
-            self.users.remove(&key);
+    fn count_user(&mut self, client: &str, user: &str, change: i64) {
+        let in_space = space_of(client).map(|space| hash_of(&format!("{space}\0{user}")));
+        for key in in_space.into_iter().chain([hash_of(user)]) {
+            let count = self.users.entry(key).or_default();
+            *count = count.saturating_add_signed(change);
+            if *count == 0 {
+                self.users.remove(&key);
+            }
         }
     }
 
     pub(crate) fn set_user(&mut self, id: SessionId, user: &str) {
-        if let Some((_, session)) = self.get_mut(id) {
+        if let Some((client, session)) = self.get_mut(id) {
+            let client = Arc::clone(client);
             let previous = std::mem::replace(&mut session.user, user.into());
-            self.count_user(&previous, -1);
-            self.count_user(user, 1);
+            self.count_user(&client, &previous, -1);
+            self.count_user(&client, user, 1);
         }
     }
 
     pub(crate) fn insert(&mut self, client: Arc<str>, session: StoredSession) -> SessionId {
-        self.count_user(&session.user, 1);
+        self.count_user(&client, &session.user, 1);
         self.will_bytes += session.will_bytes();
         let slot = Some(Box::new((Arc::clone(&client), session)));
         let id = match self.free.pop() {
@@ -467,7 +471,7 @@ impl Sessions {
         if let Some(space) = space_of(&client) {
             count_out(&mut self.spaces, space);
         }
-        self.count_user(&session.user, -1);
+        self.count_user(&client, &session.user, -1);
         self.free.push(id);
         self.will_bytes -= session.will_bytes();
         self.long.remove(&id);

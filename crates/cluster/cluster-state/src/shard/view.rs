@@ -203,7 +203,7 @@ impl ShardState {
         self.sessions.in_space(space)
     }
 
-    /// Number of the sessions of a user.
+    /// Number of the sessions of a user. `TENANT\0NAME` counts those in one tenant.
     pub fn sessions_of_user(&self, user: &str) -> u64 {
         self.sessions.of_user(user)
     }

@@ -58,14 +58,16 @@ impl Node {
             .map_err(|_| Fault::Behind(exceeded.into()))
     }
 
-    /// Whether a client's user may have another session. Tenants have a quota of their own.
+    /// Whether a client's user may have another session. Users of different tenants may share a name.
     pub(crate) async fn admits_session_of(&self, principal: &Principal) -> bool {
-        let (Some(user), None) = (&principal.user, &principal.tenant) else {
-            return true;
-        };
         let max = self.limits_of(principal).sessions_per_user_max;
+        let user = match (&principal.tenant, &principal.user) {
+            (Some(tenant), Some(user)) if max > 0 => format!("{tenant}\0{user}"),
+            (None, Some(user)) if max > 0 => user.clone(),
+            _ => return true,
+        };
         // Boxed, because few clusters set this limit.
-        max == 0 || Box::pin(self.entrance.sessions.admits_user(&self.cluster, user, max)).await
+        Box::pin(self.entrance.sessions.admits_user(&self.cluster, &user, max)).await
     }
 
     /// Checks whether a new session may be created. If not, the client can only resume one.
