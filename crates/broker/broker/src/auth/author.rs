@@ -11,6 +11,7 @@ use cluster::proto::{Author, CertificateNames, Claim};
 use cluster::protocol::STORED_CLAIMS;
 use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
+use prost::Message;
 
 use crate::node::Node;
 
@@ -64,7 +65,7 @@ pub(crate) fn of_owner(
         return None;
     }
     let mut kept = client.clone();
-    if stored.is_empty() || size(client) > BYTES_MAX {
+    if stored.is_empty() || of(client).is_none() {
         reduce(node, &mut kept, topic);
     }
     for claim in &stored {
@@ -104,7 +105,7 @@ pub(crate) fn is_allowed_by_acl(author: &Author) -> bool {
 
 /// The principal in its stored form; `None` if it is too large.
 pub(crate) fn of(principal: &Principal) -> Option<Author> {
-    (size(principal) <= BYTES_MAX).then(|| whole(principal))
+    Some(whole(principal)).filter(|author| author.encoded_len() <= BYTES_MAX)
 }
 
 fn whole(principal: &Principal) -> Author {
@@ -141,30 +142,6 @@ fn whole(principal: &Principal) -> Author {
             is_expired: certificate.is_expired,
         }),
     }
-}
-
-/// Total size of all strings.
-fn size(principal: &Principal) -> usize {
-    let texts = |texts: &[String]| texts.iter().map(String::len).sum::<usize>();
-    let one = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-    let claims = principal.claims.iter();
-    let claims: usize = claims.map(|(name, values)| name.len() + texts(values)).sum();
-    let names = |certificate: &Certificate| {
-        let lists = [
-            &certificate.common_names,
-            &certificate.dns_names,
-            &certificate.emails,
-            &certificate.uris,
-        ];
-        lists.map(|list| texts(list)).iter().sum::<usize>() + one(&certificate.fingerprint)
-    };
-    one(&principal.user)
-        + one(&principal.listener)
-        + one(&principal.tenant)
-        + principal.client_id.len()
-        + texts(&principal.groups)
-        + claims
-        + principal.certificate.as_deref().map_or(0, names)
 }
 
 /// Restores a stored principal; `None` if it is invalid.
