@@ -150,24 +150,29 @@ async fn queued_and_retained_messages_of_a_removed_value_are_not_sent() -> Resul
     expect_topics(&mut app, &["pumps/1/later"]).await
 }
 
-#[tokio::test]
-async fn a_value_does_not_open_what_was_queued_before_it_was_given() -> Result<()> {
-    let world = with_owner(CONFIG)?;
-    let options = ConnectOptions::v5("app").persistent();
-    let mut app = anna(&world, options.clone()).await?;
+/// Queues messages for anna's absent app. She loses pump 1 for the time of one of them.
+async fn queue_around_a_buyback(world: &World, mut app: Client) -> Result<()> {
     for filter in ["pumps/1/#", "pumps/2/#"] {
         app.subscribe(filter, 1).await?;
     }
     app.disconnect().await?;
     world.wait_offline("app").await?;
-    let mut back_end = back_end(&world).await?;
-    ctl(&world, "claims remove anna pumps 1")?;
+    let mut back_end = back_end(world).await?;
+    ctl(world, "claims remove anna pumps 1")?;
     send(&mut back_end, &["pumps/1/of-another", "pumps/2/own"]).await?;
     // A message and a value of the same millisecond have no order, so commands lie in between.
-    values_of(&world, "anna")?;
-    ctl(&world, "claims add anna pumps 1")?;
-    values_of(&world, "anna")?;
+    values_of(world, "anna")?;
+    ctl(world, "claims add anna pumps 1")?;
+    values_of(world, "anna")?;
     send(&mut back_end, &["pumps/1/own"]).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_value_does_not_open_what_was_queued_before_it_was_given() -> Result<()> {
+    let world = with_owner(CONFIG)?;
+    let options = ConnectOptions::v5("app").persistent();
+    queue_around_a_buyback(&world, anna(&world, options.clone()).await?).await?;
     let mut app = anna(&world, options).await?;
     expect_topics(&mut app, &["pumps/2/own", "pumps/1/own"]).await
 }
@@ -318,14 +323,18 @@ async fn long_lists_work_in_the_cluster_and_in_a_token() -> Result<()> {
 async fn backups_and_exports_keep_claims_with_their_dates_and_the_authors_of_timers() -> Result<()> {
     let old = with_owner(CONFIG)?;
     ctl(&old, "users add dora --no-password")?;
-    let mut app = anna(&old, ConnectOptions::v5("app")).await?;
+    let options = ConnectOptions::v5("app").persistent();
+    let mut app = anna(&old, options.clone()).await?;
     send(&mut app, &["$delayed/3600/pumps/1/timer"]).await?;
+    queue_around_a_buyback(&old, app).await?;
     let (saved, export) = (values_of(&old, "anna")?, ctl(&old, "users export")?);
     let file = old.files.path().join("backup").display().to_string();
     ctl(&old, &format!("backup {file}"))?;
     let new = empty(CONFIG)?;
     ctl(&new, &format!("restore {file}"))?;
     ensure!(values_of(&new, "anna")? == saved);
+    let mut app = anna(&new, options).await?;
+    expect_topics(&mut app, &["pumps/2/own", "pumps/1/own"]).await?;
     let copy = format!("{file}-copy");
     ctl(&new, &format!("backup {copy}"))?;
     ensure!(std::fs::read_to_string(copy)?.contains(r#""author":""#));
