@@ -24,28 +24,28 @@ const BYTES_MAX: usize = 4096;
 /// A client's own `acl`, from its token or the login service, is not stored. If it allows the will
 /// without the broker's rules, the author gets a marker instead: a claim without a name, which no
 /// client can have.
-///
-/// A principal that is too large gives an author with only its user name, which still tells the
-/// will from a stored QoS 2 message. The rules then see only the user name and the client id.
 pub(crate) fn of_message(principal: &Principal, topic: &TopicName, qos: QoS, retain: bool) -> Box<Author> {
     let is_allowed = principal.acl.as_ref().is_some_and(|acl| {
         let verdict = acl.publish_as(topic, qos as u8, retain);
         verdict.is_allowed && (verdict.in_acl || acl.is_final())
     });
-    let author = if is_allowed {
-        of(&Principal {
-            groups: Vec::new(),
-            claims: [(String::new(), Vec::new())].into(),
-            certificate: None,
-            ..principal.clone()
-        })
-    } else {
-        of(principal)
-    };
-    Box::new(author.unwrap_or_else(|| Author {
-        user: principal.user.clone().filter(|user| user.len() <= BYTES_MAX),
-        ..Author::default()
+    if !is_allowed {
+        return Box::new(whole(principal));
+    }
+    Box::new(whole(&Principal {
+        groups: Vec::new(),
+        claims: [(String::new(), Vec::new())].into(),
+        certificate: None,
+        ..principal.clone()
     }))
+}
+
+/// Returns the author for a will whose principal is too large. It still tells the will from a stored
+/// QoS 2 message. The rules then see only the user name and the client id.
+pub(crate) fn name_only(principal: &Principal) -> Box<Author> {
+    let mut author = Box::<Author>::default();
+    author.user = principal.user.clone().filter(|user| user.len() <= BYTES_MAX);
+    author
 }
 
 /// Returns the author of a message that a stored claim may have to stop: its user has one, or its
@@ -71,15 +71,7 @@ pub(crate) fn of_owner(
     for claim in &stored {
         kept.claims.insert(claim.name().to_owned(), Vec::new());
     }
-    if kept.claims.is_empty() {
-        return None;
-    }
-    let author = of_message(&kept, topic, qos, retain);
-    Some(if is_partial(&author) {
-        Box::new(whole(&kept))
-    } else {
-        author
-    })
+    (!kept.claims.is_empty()).then(|| of_message(&kept, topic, qos, retain))
 }
 
 /// Removes the groups and the values of claims that neither the topic nor a rule's condition has.
@@ -93,9 +85,9 @@ fn reduce(node: &Node, client: &mut Principal, topic: &TopicName) {
     });
 }
 
-/// Whether an author has only a user name, because its principal was too large.
-pub(crate) fn is_partial(author: &Author) -> bool {
-    author.address.is_empty()
+/// Whether an author is small enough to be stored as it is.
+pub(crate) fn fits(author: &Author) -> bool {
+    author.encoded_len() <= BYTES_MAX
 }
 
 /// Whether the client's `acl` has allowed the will, so that no rule applies.
@@ -105,7 +97,7 @@ pub(crate) fn is_allowed_by_acl(author: &Author) -> bool {
 
 /// The principal in its stored form; `None` if it is too large.
 pub(crate) fn of(principal: &Principal) -> Option<Author> {
-    Some(whole(principal)).filter(|author| author.encoded_len() <= BYTES_MAX)
+    Some(whole(principal)).filter(fits)
 }
 
 fn whole(principal: &Principal) -> Author {
@@ -214,7 +206,8 @@ mod tests {
         let mut client = everything();
         client.groups = vec!["x".repeat(BYTES_MAX)];
         let topic = TopicName::parse("t".into()).unwrap();
-        let author = of_message(&client, &topic, QoS::ExactlyOnce, false);
+        assert!(!fits(&of_message(&client, &topic, QoS::ExactlyOnce, false)));
+        let author = name_only(&client);
         assert_eq!(author.user(), "anna");
         assert!(principal(&author).is_none() && !is_allowed_by_acl(&author));
     }

@@ -75,8 +75,8 @@ async fn check(
     let principal = &access.login.principal;
     let of_owner = || author::of_owner(node, principal, &own.topic, will.qos, will.retain);
     let mut author = author::of_message(principal, &own.topic, will.qos, will.retain);
-    if author::is_partial(&author) {
-        author = of_owner().unwrap_or(author);
+    if !author::fits(&author) {
+        author = of_owner().unwrap_or_else(|| author::name_only(principal));
     }
     if let Some(timer) = &mut timer {
         timer.author = of_owner();
