@@ -30,13 +30,10 @@ pub(crate) async fn cancel_command(
     if let Some(text) = request.idempotency_key {
         let mut key = granted.key(text);
         if let Some(sender) = request.sender {
-            key.sender = sender;
+            key.sender.clone_from(&sender);
             if key.tenant.is_empty() && operator.tenant_settings().is_on() {
                 // A guess at the tenant would close another key, and report that as a success.
-                let parts = key
-                    .sender
-                    .split_once('/')
-                    .filter(|(tenant, _)| !tenant.contains(':'));
+                let parts = sender.split_once('/').filter(|(name, _)| !name.contains(':'));
                 let (tenant, sender) = parts.ok_or_else(|| AdminError::invalid(NEEDS_TENANT))?;
                 (key.tenant, key.sender) = (tenant.to_owned(), sender.to_owned());
             }

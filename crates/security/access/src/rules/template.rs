@@ -244,7 +244,6 @@ fn fill_level(
     choice: &[(&str, &str)],
 ) -> Filled {
     let mut text = String::new();
-    let mut is_filled = false;
     let mut list = None;
     for part in level {
         if let Part::Claim(name) = part
@@ -285,7 +284,6 @@ fn fill_level(
             Some(value) if !fits_level(value) => return Filled::Unfit,
             Some(value) => text.push_str(value),
         }
-        is_filled = true;
     }
     if let Some((claim, before)) = list {
         let place = Place::Level {
@@ -295,7 +293,7 @@ fn fill_level(
         };
         return Filled::Lookup(Lookup { claim, place });
     }
-    if index == 0 && is_filled && text.starts_with('$') && dollar_prefix(level, index).is_none() {
+    if index == 0 && text.starts_with('$') && dollar_prefix(level, index).is_none() {
         return Filled::Unfit;
     }
     Filled::Text(text)
