@@ -37,7 +37,7 @@ use std::sync::LazyLock;
 use api::Caller;
 use axum::extract::{DefaultBodyLimit, Path, Request};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
-use axum::middleware::Next;
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router, routing};
 use utoipa::OpenApi;
@@ -82,7 +82,8 @@ macro_rules! list {
 
 pub(crate) fn all() -> Router<NodeCell> {
     use api::*;
-    api::with_routes!(router)
+    let router: Router<NodeCell> = api::with_routes!(router);
+    router.route_layer(from_fn(conditions::refuse_unsupported))
 }
 
 /// The OpenAPI document, in JSON.

@@ -68,6 +68,9 @@ macro_rules! routes {
         const AUDIENCES: &[(&str, &str, Audience)] =
             &[$((stringify!($method), $path, Audience::$audience)),+];
 
+        /// The method, path and further statuses of each route.
+        const STATUSES: &[(&str, &str, &[u16])] = &[$((stringify!($method), $path, &[$($other_status),*])),+];
+
         /// Calls a macro with `route: method path, name, query, body and its limit => response;`
         /// for each route. Each part after the path is in brackets, which may be empty.
         #[macro_export]

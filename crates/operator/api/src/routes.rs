@@ -35,6 +35,12 @@ pub fn is_open_to_tenants(method: &str, path: &str) -> bool {
     })
 }
 
+/// Whether a route takes `If-Match` and `If-None-Match`. `path` is written as in the table.
+pub fn is_conditional(method: &str, path: &str) -> bool {
+    let mut rows = STATUSES.iter().filter(|(_, _, statuses)| statuses.contains(&412));
+    rows.any(|(its_method, its_path, _)| *its_path == path && its_method.eq_ignore_ascii_case(method))
+}
+
 /// Whether a route has a name right after this beginning of its path.
 pub(crate) fn has_name_after(beginning: &str) -> bool {
     let beginning = format!("{beginning}/{{");

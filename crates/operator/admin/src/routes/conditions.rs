@@ -1,9 +1,10 @@
 //! Conditional requests (RFC 9110 section 13). A handler puts the condition into its command, and
 //! the cluster decides it in the commit.
 
-use axum::extract::FromRequestParts;
+use axum::extract::{FromRequestParts, MatchedPath, Request};
 use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
+use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use cluster::protocol::CONDITIONS;
 use cluster::tag;
@@ -16,6 +17,7 @@ const NEEDS_UPGRADE: &str = "conditions need version 0.8.0 on all nodes: finish 
                              If-Match and If-None-Match";
 const MALFORMED: &str = "send one condition: If-Match with one `etag` in its quotes, If-Match: *, or \
                          If-None-Match: *";
+const UNSUPPORTED: &str = "this route takes no condition: leave out If-Match and If-None-Match";
 
 /// Extractor for the tag that the object of a request must have.
 pub(crate) struct Condition(pub(crate) Option<u64>);
@@ -40,6 +42,16 @@ impl FromRequestParts<NodeCell> for Condition {
         }
         Ok(Self(Some(if_tag)))
     }
+}
+
+/// Middleware that refuses a change whose handler would ignore its condition.
+pub(super) async fn refuse_unsupported(path: MatchedPath, request: Request, next: Next) -> Response {
+    let (method, headers) = (request.method(), request.headers());
+    let has_condition = headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
+    if has_condition && !method.is_safe() && !api::routes::is_conditional(method.as_str(), path.as_str()) {
+        return AdminError::invalid(UNSUPPORTED).into_response();
+    }
+    next.run(request).await
 }
 
 fn parse(text: &str) -> Option<u64> {
