@@ -1,5 +1,8 @@
 //! Conditional requests, and the numbers that `flotilla ctl` gives for harmful changes.
 
+use std::io::{Seek, Write};
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use harness::{Broker, Client, ConnectOptions, Message};
 use serde_json::{Value, json};
@@ -143,6 +146,27 @@ fn a_condition_that_cannot_be_decided_is_refused() -> Result<()> {
 }
 
 #[test]
+fn a_change_that_takes_no_condition_refuses_one() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let api = Api::at(broker.admin_addr());
+    let publish = (
+        "POST",
+        "publish",
+        json!({"topic": "t", "payload": "x", "retain": true}),
+    );
+    let level = ("PUT", "log", json!({"level": "info"}));
+    for condition in ["If-Match: \"12\"", "If-None-Match: *"] {
+        assert_eq!(status(&api, condition, &publish)?, 400);
+        assert_eq!(status(&api, condition, &level)?, 400);
+        assert_eq!(
+            status(&api, condition, &("GET", "retained/message?topic=t", Value::Null))?,
+            404
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn the_tree_shows_no_tag_for_its_parts_of_messages() -> Result<()> {
     let broker = Broker::with_config("")?;
     let api = Api::at(broker.admin_addr());
@@ -182,6 +206,19 @@ async fn ctl_counts_the_clients_and_messages_that_a_change_harms() -> Result<()>
         0,
         "deletes: 3 of 3, unfinished: 3",
     )?;
+    harness::ctl(admin, "streams declare log jobs", "")?;
+    client.publish(Message::new("jobs", "x").qos(1)).await?;
+    let is_old = async || {
+        let shown = Api::at(admin).get("/api/v1/streams?name=log");
+        shown.is_ok_and(|shown| shown["streams"][0]["oldest_age_seconds"].as_u64() > Some(1))
+    };
+    harness::wait_for(is_old, Duration::from_secs(30)).await?;
+    expect(
+        admin,
+        "streams declare log --keep-for 1s",
+        0,
+        "deletes by age: up to 1",
+    )?;
     let rules = tempfile::NamedTempFile::new()?;
     std::fs::write(&rules, "allow all house/#\n")?;
     let import = format!("rules import {}", rules.path().display());
@@ -192,6 +229,26 @@ async fn ctl_counts_the_clients_and_messages_that_a_change_harms() -> Result<()>
         0,
         "connected clients that this affects: 1",
     )?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ctl_counts_the_clients_that_the_first_password_affects() -> Result<()> {
+    let broker = Broker::with_config("")?;
+    let _client = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("lamp")).await?;
+    let mut password = tempfile::tempfile()?;
+    password.write_all(b"first secret\n")?;
+    password.rewind()?;
+    let mut command = harness::flotilla(broker.admin_addr())?;
+    let output = command
+        .args(["ctl", "users", "add", "anna"])
+        .stdin(password)
+        .output()?;
+    let notes = String::from_utf8(output.stderr)?;
+    assert!(
+        notes.contains("connected clients that this affects: 1"),
+        "{notes}"
+    );
     Ok(())
 }
 

@@ -62,7 +62,8 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, ClientsCommand>) -> an
                 keep_user: *keep_user,
                 retained: retained.clone(),
             };
-            retire(ctl, client, &request)
+            let note = harm::of_session(ctl, client);
+            retire(ctl, client, &request).inspect(|_| harm::print(note))
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use api::{Call, ClientQuery, LIMIT_MAX, ProposedRules, StreamsQuery, routes};
+use api::{Call, ClientQuery, LIMIT_MAX, ListQuery, ProposedRules, StreamKind, StreamsQuery, routes};
 
 use super::Ctl;
 
@@ -34,6 +34,12 @@ pub(super) fn connected(ctl: &Ctl<'_>, user: Option<&str>, address: Option<&str>
     (count > 0).then(|| format!("connected clients that this affects: {count}{more}"))
 }
 
+/// Counts the clients that a new password affects: all for the first one, which ends anonymous access.
+pub(super) fn of_password(ctl: &Ctl<'_>, user: &str) -> Option<String> {
+    let users = ctl.ask(routes::users(&ListQuery::default())).ok()?;
+    connected(ctl, users.enabled.then_some(user), None)
+}
+
 /// Counts the connected clients of a tenant. The request also prints the node's warnings about it.
 pub(super) fn of_tenant(ctl: &Ctl<'_>, name: &str) -> Option<String> {
     let count = ctl.ask(routes::tenant(name)).ok()?.connections;
@@ -51,8 +57,9 @@ pub(super) fn of_rules(ctl: &Ctl<'_>, lines: &[String]) -> Option<String> {
     })
 }
 
-/// Estimates the messages of a stream or group that exceed this size. 0 stands for its deletion.
-pub(super) fn of_stream(ctl: &Ctl<'_>, name: &str, bytes_max: u64) -> Option<String> {
+/// Estimates the messages of a stream or group that exceed this size or age in seconds.
+/// A size of 0 stands for its deletion.
+pub(super) fn of_stream(ctl: &Ctl<'_>, name: &str, bytes_max: u64, age: Option<u64>) -> Option<String> {
     let query = StreamsQuery {
         name: Some(name.to_owned()),
         ..StreamsQuery::default()
@@ -64,9 +71,17 @@ pub(super) fn of_stream(ctl: &Ctl<'_>, name: &str, bytes_max: u64) -> Option<Str
     // Unfinished messages go last.
     let unfinished = (deleted + stream.backlog).saturating_sub(stored);
     let about = if bytes_max > 0 { "about " } else { "" };
-    (deleted > 0).then(|| {
-        format!("messages that this deletes: {about}{deleted} of {stored}, unfinished: {unfinished}")
-    })
+    let loss = format!("{about}{deleted} of {stored}, unfinished: {unfinished}");
+    let kept_for = match stream.kind {
+        StreamKind::Group => stream.keep_for_seconds,
+        StreamKind::Stream if age == Some(0) || age == Some(stream.keep_for_seconds) => 0,
+        StreamKind::Stream => stream.oldest_age_seconds.unwrap_or(0),
+    };
+    let finished = stream.messages.saturating_sub(stream.backlog);
+    let is_shorter = finished > 0 && age.is_some_and(|age| age < kept_for);
+    let by_size = (deleted > 0).then(|| format!("messages that this deletes: {loss}"));
+    let by_age = is_shorter.then(|| format!("messages that this deletes by age: up to {finished}"));
+    by_size.into_iter().chain(by_age).reduce(|a, b| a + "\n" + &b)
 }
 
 /// Counts the queued messages of a session.

@@ -155,12 +155,13 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<StreamFlags, StreamsCommand>) -> an
 
 pub(super) fn declare(ctl: &Ctl<'_>, declaration: &StreamDeclaration) -> anyhow::Result<ExitCode> {
     let limit = declaration.bytes_max.filter(|bytes| *bytes > 0);
-    let note = limit.and_then(|bytes| harm::of_stream(ctl, &declaration.name, bytes));
+    let age = declaration.keep_for_seconds;
+    let note = harm::of_stream(ctl, &declaration.name, limit.unwrap_or(u64::MAX), age);
     harm::change(ctl, note, routes::declare_stream(declaration))
 }
 
 pub(super) fn delete(ctl: &Ctl<'_>, name: &str) -> anyhow::Result<ExitCode> {
-    let note = harm::of_stream(ctl, name, 0);
+    let note = harm::of_stream(ctl, name, 0, None);
     let name = name.to_owned();
     harm::change(ctl, note, routes::delete_stream(&OneStream { name }))
 }

@@ -17,7 +17,7 @@ use super::search::preview;
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct TimerFlags {
-    /// A topic filter, without `$delayed/SECONDS/`.
+    /// A topic filter, without `$delayed/SECONDS/`. For a whole branch, write `cmd/#`.
     #[arg(long, value_name = "FILTER")]
     filter: Option<String>,
     /// Only the timers that this client id has set.

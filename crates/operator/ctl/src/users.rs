@@ -126,16 +126,17 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<UserFlags, UsersCommand>) -> anyhow
             let password = (!no_password)
                 .then(|| ask_for_password(ctl, *scram))
                 .transpose()?;
+            let note = password.as_ref().and_then(|_| harm::of_password(ctl, name));
             let user = UserRequest {
                 name: name.clone(),
                 groups: Some(group.clone()),
                 ..password.unwrap_or_default()
             };
-            ctl.change(routes::add_user(&user))
+            harm::change(ctl, note, routes::add_user(&user))
         }
         Some(UsersCommand::Passwd { name, scram }) => {
             let change = ask_for_password(ctl, ctl.ask(routes::user(name))?.scram || *scram)?;
-            let note = harm::connected(ctl, Some(name.as_str()), None);
+            let note = harm::of_password(ctl, name);
             harm::change(ctl, note, routes::change_user(name, &change))
         }
         Some(UsersCommand::Remove {
