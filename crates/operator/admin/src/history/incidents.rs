@@ -9,27 +9,29 @@ use super::sample::ALARMS_MAX;
 
 /// Maximum number of incidents in a response. The newest ones are kept.
 const INCIDENTS_MAX: usize = 200;
+/// An alarm that returns within this time continues its incident. A silent node may have hidden it.
+const PAUSE_MS_MAX: u64 = 60_000;
 
 /// The incidents in these samples, newest first.
 pub(super) fn of(samples: &Samples) -> Vec<Incident> {
-    let mut incidents = Vec::new();
+    let mut incidents: Vec<Incident> = Vec::new();
     let mut open = BTreeMap::<(&str, Vec<&str>), Incident>::new();
     for sample in samples {
         // The most severe alarm of a problem comes first in the sample, and replaces the others.
         let alarms = sample.alarms.iter().rev();
         let raised: BTreeMap<_, _> = alarms.map(|alarm| (problem_of(alarm), alarm)).collect();
-        let ended = open.extract_if(.., |problem, incident| {
-            !raised.contains_key(problem) && !may_hide(sample, &incident.alarm)
-        });
-        incidents.extend(ended.map(|(_, incident)| Incident {
-            until_ms: Some(sample.at_ms),
-            ..incident
-        }));
+        let long_ago = sample.at_ms.saturating_sub(PAUSE_MS_MAX);
+        let ended = open.extract_if(.., |_, one| one.until_ms.is_some_and(|ms| ms < long_ago));
+        incidents.extend(ended.map(|(_, incident)| incident));
+        for incident in open.values_mut().filter(|one| !may_hide(sample, &one.alarm)) {
+            incident.until_ms.get_or_insert(sample.at_ms);
+        }
         for (problem, alarm) in raised {
             let incident = open.entry(problem).or_insert_with(|| Incident {
                 since_ms: sample.at_ms,
                 ..Incident::default()
             });
+            incident.until_ms = None;
             let before = std::mem::replace(&mut incident.alarm, alarm.clone());
             if before.name != alarm.name && incident.since_ms < sample.at_ms {
                 incident.earlier.insert(before.name, before.title);
@@ -87,8 +89,8 @@ mod tests {
             title: (*title).to_owned(),
             ..SampledAlarm::default()
         };
-        let samples = (0..).zip(titles).map(|(at_ms, titles)| Sample {
-            at_ms,
+        let samples = (0..).zip(titles).map(|(step, titles)| Sample {
+            at_ms: step * 120_000,
             alarms: titles.iter().map(alarm).collect(),
             ..Sample::default()
         });
@@ -98,10 +100,10 @@ mod tests {
             .map(|one| (one.alarm.title.as_str(), one.since_ms, one.until_ms))
             .collect();
         let expected = [
-            ("n-1 is down", 4, None),
-            ("n-2 is down", 2, Some(3)),
-            ("2 of 16 shards", 1, Some(3)),
-            ("n-1 is down", 0, Some(2)),
+            ("n-1 is down", 480_000, None),
+            ("n-2 is down", 240_000, Some(360_000)),
+            ("2 of 16 shards", 120_000, Some(360_000)),
+            ("n-1 is down", 0, Some(240_000)),
         ];
         assert_eq!(periods, expected);
     }
@@ -138,6 +140,20 @@ mod tests {
         assert!(incidents.iter().all(|one| one.until_ms.is_none()));
         assert!(incidents[0].earlier.is_empty());
         assert_eq!(incidents[2].earlier[silent.0], silent.1);
+    }
+
+    #[test]
+    fn an_alarm_that_returns_soon_continues_its_incident() {
+        let backlog = [("backlog_old", "jobs has an old backlog")];
+        let samples = [
+            sample(0, &backlog),
+            sample(5000, &[]),
+            sample(30_000, &backlog),
+            sample(35_000, &[]),
+        ];
+        let incidents = of(&samples.into_iter().collect());
+        let periods = Vec::from_iter(incidents.iter().map(|one| (one.since_ms, one.until_ms)));
+        assert_eq!(periods, [(0, Some(35_000))]);
     }
 
     #[test]
