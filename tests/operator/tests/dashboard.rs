@@ -4,6 +4,7 @@
 mod access;
 mod balancer;
 mod conflicts;
+mod growth;
 mod https;
 mod integrations;
 #[cfg(feature = "kafka")]

@@ -121,7 +121,6 @@ async fn users_are_imported_paged_searched_and_exported() -> Result<()> {
         .ask("PUT", "/api/v1/users/z%C3%A4hler-69", Some(&theirs))?
         .good()?;
     page.fill("groups", "spares").await?;
-    page.tick("consent").await?;
     page.click("Save").await?;
     page.expect("+ Group north").await?;
     page.submit("Save").await?;

@@ -119,7 +119,7 @@ async fn harmful_changes_give_their_numbers_first() -> Result<()> {
     let mut page = open(&browser, admin, "streams?name=%24share/g/jobs").await?;
     page.click("Change limits").await?;
     page.fill("bytes_max", "0.05").await?;
-    page.click("Declare").await?;
+    page.click("Save").await?;
     page.expect("deletes about 5 of 10 messages").await?;
     assert_eq!(
         Api::at(admin).get("/api/v1/streams")?["streams"][0]["bytes_max"],

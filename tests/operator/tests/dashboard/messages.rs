@@ -86,7 +86,7 @@ async fn a_groups_limits_are_whole_numbers_and_the_group_can_be_deleted() -> Res
     page.fill("in_flight_max", "7").await?;
     let values = "[...new FormData(document.querySelector('dialog form')).values()].slice(0, 6).join(' ')";
     assert_eq!(page.eval(values).await?, "3961 seconds 1536 KiB 20 7");
-    page.submit("Declare").await?;
+    page.submit("Save").await?;
     page.expect("at most 7 for each worker").await?;
     page.click("Delete").await?;
     page.expect("1 stored message, 1 of them unfinished").await?;
@@ -117,4 +117,14 @@ async fn a_read_token_sees_the_history_of_the_rules() -> Result<()> {
         false
     );
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn invisible_characters_are_escaped() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::with_config("")?);
+    let message = json!({"topic": "door", "payload": "pay \u{202e}evil"});
+    Api::at(broker.admin_addr()).post("/api/v1/retained", &message)?;
+    let mut page = open(&browser, broker.admin_addr(), "retained").await?;
+    page.expect(r"pay \u{202e}evil").await
 }

@@ -4,7 +4,7 @@ import { ask, newestOnly, upload } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show } from './dom.js';
 import { dateAndTime, expiry } from './format.js';
-import { connectedNow } from './harm.js';
+import { clientNow, connectedNow } from './harm.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
 import { Seen } from './seen.js';
@@ -89,16 +89,21 @@ export function seenBan({ kind, value }, ban, advice) {
   return new Seen(ban, { read, lines, advice });
 }
 
-/// Shows how many connected clients the user or address in a form has, while it is typed.
+/// Shows how many connected clients the id, user or address in a form has, while it is typed.
 function matchCount(kind, value) {
   const [element, newest] = [h('p', { class: 'soft w6 optional' }), newestOnly()];
   let timer;
   const count = async () => {
     const text = value.value.trim();
-    const isCounted = text && ['user', 'address'].includes(kind.value);
-    const sentence = await newest(isCounted ? connectedNow({ [kind.value]: text }) : '');
+    const counters = {
+      client: clientNow,
+      user: (user) => connectedNow({ user }),
+      address: (address) => connectedNow({ address }),
+    };
+    const sentence = await newest((text && counters[kind.value]?.(text)) || '');
     if (sentence !== null) show(element, sentence);
   };
+  count();
   kind.addEventListener('change', count);
   value.addEventListener('input', () => {
     clearTimeout(timer);

@@ -5,10 +5,12 @@ import { addBan, liftBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h, icon, update } from './dom.js';
 import { bytes, counted, dateAndTime, expiry, span, whole } from './format.js';
+import { Harm } from './harm.js';
 import { isOperator, mayWrite, nodeLink, onLive, refresh } from './live.js';
 import { queueCard } from './queue.js';
 import { refusalCard } from './refusals.js';
 import { SUBSCRIPTION_COLUMNS } from './routes.js';
+import { orMissing } from './seen.js';
 import { endText, storyCards } from './story.js';
 import { traceCard } from './trace.js';
 import {
@@ -68,7 +70,7 @@ export function clientPage(page, id) {
       actions,
       mayWrite() && [
         session?.connected && button('Disconnect', () => disconnect(path)),
-        session && button('Delete session', () => deleteSession(path, session), 'danger'),
+        session && button('Delete session', () => deleteSession(path), 'danger'),
         session && button('Retire', () => retire(path, session), 'danger'),
         ban && button('Lift ban', () => liftBan(ban).then(refresh)),
         !ban && isOperator() && button('Ban', () => addBan(identity).then(refresh), 'danger'),
@@ -117,33 +119,45 @@ function disconnect(path) {
   }).then(refresh);
 }
 
-function deleteSession(path, { queued_messages }) {
+/// The queue that ends with a session.
+function queueHarm(path) {
+  return Harm.shown(async () => {
+    const queued = (await orMissing(ask(path)))?.session.queued_messages ?? 0;
+    return { numbers: { queued }, text: `This deletes ${counted(queued, 'queued message')}. It cannot be undone.` };
+  });
+}
+
+async function deleteSession(path) {
+  const harm = await queueHarm(path);
   return dialog({
     title: 'Delete this session?',
-    text:
-      `This deletes its subscriptions and ${counted(queued_messages, 'queued message')}, and disconnects the ` +
-      'client. It cannot be undone.',
+    text: 'The client is disconnected, and loses its subscriptions.',
+    content: harm.element,
     verb: 'Delete session',
     danger: true,
-    submit: () =>
-      ask(`${path}/disconnect`, { method: 'POST', query: { session: 'end' } }).then(() => 'Session deleted'),
+    async submit() {
+      await harm.check();
+      await ask(`${path}/disconnect`, { method: 'POST', query: { session: 'end' } });
+      return 'Session deleted';
+    },
   }).then(refresh);
 }
 
-function retire(path, { user, queued_messages }) {
+async function retire(path, { user }) {
+  const harm = await queueHarm(path);
   const removal = h('input', { type: 'checkbox', name: 'remove', checked: true });
   return dialog({
     title: 'Retire this device?',
-    text:
-      `This cancels its timers, and deletes its session with ${counted(queued_messages, 'queued message')}. ` +
-      'Its will is not published. It cannot be undone.',
+    text: 'This cancels its timers, and deletes its session. Its will is not published.',
     content: [
+      harm.element,
       user && h('label', { class: 'check w6' }, removal, `Remove the user ${user}`),
       field('Delete retained messages', 'w6', input('retained'), 'A topic filter. Empty: none.'),
     ],
     verb: 'Retire',
     danger: true,
     async submit({ remove, retained }) {
+      await harm.check();
       const parts = { keep_user: !remove, retained: retained ? [retained] : [] };
       const { notes } = await ask(`${path}/retire`, { method: 'POST', body: parts });
       return ['Retired.', ...notes].join(' ');

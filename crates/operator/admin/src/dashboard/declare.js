@@ -2,35 +2,34 @@
 
 import { ask } from './api.js';
 import { dialog, lockoutWarning } from './dialog.js';
-import { h, show } from './dom.js';
+import { h } from './dom.js';
 import { bytes, counted, dateAndTime, span } from './format.js';
-import { lossByLimits } from './harm.js';
+import { Harm, lossByLimits, storedIn, uncounted } from './harm.js';
 import { changedLimits, limitFields } from './limits.js';
 import { orMissing, Seen } from './seen.js';
 import { field, input, prose } from './widgets.js';
 
 /// Declares a `group` or a `stream`. With `present`, changes the limits of that one.
 export function declare(kind, present) {
-  const warning = h('div', { class: 'w6 optional' });
-  let [seen, warnedOf] = [present && seenStream(present.name, present), ''];
+  let seen = present && seenStream(present.name, present);
+  const harm = new Harm(async (body) => {
+    const { numbers, text } = lossByLimits((await readStream(body.name)) ?? seen.value, body);
+    return { numbers, text: lockoutWarning('These limits delete messages', text) };
+  });
+  const isDeclared = present?.is_declared;
   return dialog({
-    title: present ? `Declare ${present.name}` : `Declare a ${kind}`,
+    title: isDeclared ? `Limits of ${present.name}` : `Declare ${present?.name ?? `a ${kind}`}`,
     text: 'It collects messages without any client, until it is deleted. Lower limits delete messages.',
-    content: [!present && identityFields(kind), limitFields(kind, present), warning],
-    verb: 'Declare',
+    content: [!present && identityFields(kind), limitFields(kind, present), harm.element],
+    verb: isDeclared ? 'Save' : 'Declare',
     async submit(values) {
       const body = present ? { name: present.name } : identityOf(kind, values);
       Object.assign(body, changedLimits(values, present));
       if (!present && seen?.value?.name !== body.name) seen = seenStream(body.name, null);
       if (present && !seen.value) throw new Error('It no longer exists. To start it anew, declare it in the list.');
-      const loss = seen.value && lossByLimits((await readStream(body.name)) ?? seen.value, body);
-      if (loss && warnedOf !== JSON.stringify(body)) {
-        warnedOf = JSON.stringify(body);
-        show(warning, lockoutWarning('These limits delete messages', loss));
-        throw new Error('Nothing was saved yet. Confirm the warning to go on.');
-      }
+      if (seen.value) await harm.check(body);
       await seen.change((condition) => ask('streams', { method: 'POST', body, condition }));
-      return `Declared ${body.name}`;
+      return `${isDeclared ? 'Saved' : 'Declared'} ${body.name}`;
     },
   });
 }
@@ -87,20 +86,27 @@ export function rewind(name, shownName = name) {
   });
 }
 
-/// Deletes a stream or group after a confirmation that says how many messages it has now.
-export async function deleteStream(name) {
-  const [one] = (await ask('streams', { query: { name } })).streams;
-  const messages = `${one.is_complete ? '' : 'at least '}${counted(one.messages, 'stored message')}`;
+function lossByDeletion(one) {
+  const messages = counted(one.messages, 'stored message');
   const ofGroup =
     `, ${one.backlog} of them unfinished, and ${counted(one.dead_letters, 'dead letter')}. ` +
     'A group with persistent members starts again, empty';
+  const text = `This deletes ${messages}${one.kind === 'group' ? ofGroup : ''}.${uncounted(one)} It cannot be undone.`;
+  return { numbers: storedIn(one), text };
+}
+
+/// Deletes a stream or group after a confirmation that says how many messages it has now.
+export async function deleteStream(name) {
+  const [one] = (await ask('streams', { query: { name } })).streams;
+  const harm = await Harm.shown(async () => lossByDeletion((await readStream(name)) ?? one));
   const seen = seenStream(name, one, 'Confirm again to delete it as it is now.');
   const isDeleted = await dialog({
     title: `Delete ${name}?`,
-    text: `This deletes ${messages}${one.kind === 'group' ? ofGroup : ''}. It cannot be undone.`,
+    content: harm.element,
     verb: `Delete the ${one.kind}`,
     danger: true,
     async submit() {
+      await harm.check();
       await seen.change((condition) => ask('streams', { method: 'DELETE', query: { name }, condition }));
       return `Deleted ${name}`;
     },

@@ -19,7 +19,7 @@ export function dialog({ title, text, content, verb, danger, wide, submit }) {
     text && h('p', { class: 'soft w6' }, text),
     content,
     problem,
-    h('div', { class: 'row end w6' }, cancel, verb && confirm),
+    h('div', { class: 'row end w6 verbs' }, cancel, verb && confirm),
   );
   const box = h('dialog', { class: wide ? 'dialog large' : 'dialog', 'aria-label': title }, form);
 

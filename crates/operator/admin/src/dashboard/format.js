@@ -74,3 +74,8 @@ export function expiry(seconds) {
 export function reasonCode(code) {
   return `0x${code.toString(16).toUpperCase().padStart(2, '0')}`;
 }
+
+/// Escapes the characters that are invisible or reorder text, such as a byte order mark.
+export function visible(text) {
+  return text.replace(/[\p{Cf}\p{Zl}\p{Zp}]/gu, (character) => `\\u{${character.codePointAt(0).toString(16)}}`);
+}

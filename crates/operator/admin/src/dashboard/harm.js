@@ -1,9 +1,66 @@
 // Says in a dialog how many clients a change locks out, and how many messages it deletes.
 
-import { ask } from './api.js';
+import { ask, pathName } from './api.js';
+import { h, show } from './dom.js';
 import { counted, span, whole } from './format.js';
 
 const CLIENTS_MAX = 1000;
+
+/// The part of a dialog that says what a change deletes. `count` resolves to that `text`, and to the
+/// `numbers` in it. The change must not begin before `check` has passed.
+export class Harm {
+  #count;
+  #confirmed = {};
+  #text = h('div', { class: 'soft' });
+  #waiver = h('input', { type: 'checkbox', name: 'growing' });
+  element = h('div', { class: 'stack tight w6 optional' });
+
+  /** @param {(values?: any) => Promise<{numbers: Record<string, number>, text?: any}>} count */
+  constructor(count) {
+    this.#count = count;
+  }
+
+  /// Counts for a dialog that is about to open.
+  static async shown(count) {
+    const harm = new Harm(count);
+    harm.#show(await count());
+    return harm;
+  }
+
+  /// Counts again, and resolves to the result. If a number has grown, shows it and fails.
+  /** @returns {Promise<any>} */
+  async check(values) {
+    const now = await this.#count(values);
+    const hasGrown = Object.entries(now.numbers).some(([name, number]) => number > (this.#confirmed[name] ?? 0));
+    if (!hasGrown || this.#waiver.checked) return now;
+    const wasShown = this.element.hasChildNodes();
+    this.#show(now);
+    if (!wasShown) throw new Error('Nothing was saved yet. Confirm the warning to go on.');
+    // Under steady traffic, no number would ever hold until the click.
+    this.element.append(h('label', { class: 'check' }, this.#waiver, 'Go on even if the numbers grow further'));
+    // The waiver is for the traffic, and not for other input.
+    this.element.closest('form').oninput = ({ target }) => {
+      if (target instanceof Node && !this.element.contains(target)) this.#waiver.checked = false;
+    };
+    throw new Error('Nothing was deleted: it is now more than you have confirmed. Check the numbers, and confirm again.');
+  }
+
+  #show({ numbers, text = null }) {
+    this.#confirmed = numbers;
+    show(this.#text, text);
+    show(this.element, this.#text);
+  }
+}
+
+/// The sentence to add if a count of this stream or group may be too low.
+export function uncounted({ is_complete }) {
+  return is_complete ? '' : ' Some partitions did not respond: it also deletes an unknown number of their messages.';
+}
+
+/// The numbers for the deletion of a stream or group. A partition that falls silent counts as growth.
+export function storedIn({ messages, backlog, dead_letters, is_complete }) {
+  return { messages, backlog, dead_letters, unknown: Number(!is_complete) };
+}
 
 /// Resolves to a sentence with the number of connected clients of a `user` or an `address`.
 export function connectedNow(query) {
@@ -13,25 +70,34 @@ export function connectedNow(query) {
   );
 }
 
-/// Describes what new limits delete of a stream or group. False if they delete nothing.
-/** @type {(one, limits) => string | false} */
+/// Resolves to a sentence that says whether a client id is connected.
+export function clientNow(id) {
+  return ask(`clients/${pathName(id)}`).then(
+    ({ session }) => `Connected now: ${counted(Number(session.connected), 'client')}.`,
+    ({ status }) => (status === 404 ? 'No client has this id now.' : 'The number of connected clients is unknown.'),
+  );
+}
+
+/// Counts what new limits delete of a stream or group.
+/** @type {(one, limits) => {numbers: Record<string, number>, text: string}} */
 export function lossByLimits(one, { bytes_max = 0, keep_for_seconds = one.keep_for_seconds }) {
   const stored = one.messages + one.dead_letters;
-  if (bytes_max > 0 && one.bytes > bytes_max) {
-    const deleted = Math.ceil(stored * (1 - bytes_max / one.bytes));
-    // Unfinished messages go last.
-    const unfinished = Math.max(deleted + one.backlog - stored, 0);
-    const ofBacklog = one.kind === 'group' ? ` Unfinished among them: ${whole(unfinished)}.` : '';
-    return `This size deletes about ${whole(deleted)} of ${counted(stored, 'message')}.${ofBacklog}`;
-  }
-  const finished = one.messages - one.backlog;
+  const bySize = bytes_max > 0 && one.bytes > bytes_max ? Math.ceil(stored * (1 - bytes_max / one.bytes)) : 0;
+  // Unfinished messages go last.
+  const unfinished = Math.max(bySize + one.backlog - stored, 0);
   const isShorter =
     one.kind === 'group'
       ? keep_for_seconds < one.keep_for_seconds
       : keep_for_seconds > 0 && keep_for_seconds < Math.min(one.oldest_age_seconds, one.keep_for_seconds || Infinity);
-  return (
-    isShorter &&
-    finished > 0 &&
-    `This deletes up to ${counted(finished, 'message')}: those older than ${span(keep_for_seconds)}.`
-  );
+  const byAge = isShorter ? one.messages - one.backlog : 0;
+  const isLower = (next, present) => next > 0 && next < (present || Infinity);
+  const mayDelete = isShorter || isLower(bytes_max, one.bytes_max) || isLower(keep_for_seconds, one.keep_for_seconds);
+  const unknown = Number(!one.is_complete && mayDelete);
+  const sentences = [
+    bySize > 0 && `This size deletes about ${whole(bySize)} of ${counted(stored, 'message')}.`,
+    bySize > 0 && one.kind === 'group' && `Unfinished among them: ${whole(unfinished)}.`,
+    byAge > 0 && `This deletes up to ${counted(byAge, 'message')}: those older than ${span(keep_for_seconds)}.`,
+    unknown > 0 && 'Some partitions did not respond: an unknown number of their messages may be deleted.',
+  ];
+  return { numbers: { bySize, unfinished, byAge, unknown }, text: sentences.filter(Boolean).join(' ') };
 }

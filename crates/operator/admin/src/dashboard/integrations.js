@@ -5,6 +5,7 @@ import { rewind } from './declare.js';
 import { dialog } from './dialog.js';
 import { h, icon, show, update } from './dom.js';
 import { counted, dateAndTime, short, span, whole } from './format.js';
+import { Harm, storedIn, uncounted } from './harm.js';
 import { deadLetterCard } from './letters.js';
 import { mayWrite, refresh } from './live.js';
 import { storedMessageCard } from './stored.js';
@@ -153,7 +154,7 @@ function integrationPage(page, name) {
   ];
   const [details, trial] = [h('div'), mayWrite() && trialCard(name)];
   const chart = backlogCard('Backlog', (sample) => backlogIn(sample, group));
-  const deadLetters = deadLetterCard(group, ['Answer', (letter) => letter.answer]);
+  const deadLetters = deadLetterCard(group, ['Answer', (letter) => letter.answer], () => readGroup(name));
   const columns = h('div', {}, details, trial);
   const content = h(
     'div',
@@ -259,15 +260,27 @@ async function resume(name) {
   toast('Resumed');
 }
 
+async function readGroup(name) {
+  return (await ask('integrations', { query: { name } })).integrations[0].stream;
+}
+
 async function deleteBacklog(name) {
-  const [{ stream }] = (await ask('integrations', { query: { name } })).integrations;
-  const lost = `${counted(stream.backlog, 'undelivered message')} and ${counted(stream.dead_letters, 'dead letter')}`;
+  const harm = await Harm.shown(async () => {
+    const stream = await readGroup(name);
+    const lost = `${counted(stream.backlog, 'undelivered message')} and ${counted(stream.dead_letters, 'dead letter')}`;
+    const text = `This deletes ${lost}.${uncounted(stream)} It cannot be undone.`;
+    return { numbers: storedIn(stream), text, stream };
+  });
   const isDeleted = await dialog({
     title: `Delete ${name}?`,
-    text: `This deletes ${stream.is_complete ? '' : 'at least '}${lost}. It cannot be undone.`,
+    content: harm.element,
     verb: 'Delete',
     danger: true,
-    submit: () => ask('streams', { method: 'DELETE', query: { name: stream.name } }).then(() => 'Deleted'),
+    async submit() {
+      const { stream } = await harm.check();
+      await ask('streams', { method: 'DELETE', query: { name: stream.name } });
+      return 'Deleted';
+    },
   });
   if (isDeleted) location.hash = '#/integrations';
 }

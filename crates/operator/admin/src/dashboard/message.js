@@ -3,7 +3,7 @@
 import { ask } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show } from './dom.js';
-import { bytes, exactTime, expiry } from './format.js';
+import { bytes, exactTime, expiry, visible } from './format.js';
 import { facts, hint, mono, publisherLink, reporting, tabs } from './widgets.js';
 
 /// Control characters other than tabs and line breaks. Browsers draw them as boxes, or not at all.
@@ -20,7 +20,8 @@ export function topicButton(topic, open) {
 
 /// The beginning of a payload, in one line.
 export function preview(message) {
-  if (isText(message)) return h('span', { class: 'clip mono soft' }, message.payload.slice(0, PREVIEW_CHARACTERS));
+  if (isText(message))
+    return h('span', { class: 'clip mono soft' }, visible(message.payload.slice(0, PREVIEW_CHARACTERS)));
   const all = bytesOf(message);
   const rest = all.length > PREVIEW_BYTES ? ' …' : '';
   return h('span', { class: 'clip' }, hint('hex '), mono(hex(all.subarray(0, PREVIEW_BYTES)) + rest));
@@ -62,8 +63,8 @@ export function messageView(message, details = {}) {
 function payloadView(message) {
   const json = message.encoding === 'utf8' && indented(message.payload);
   const forms = {
-    JSON: json && (() => json),
-    Text: message.encoding === 'utf8' && (() => message.payload.replace(CONTROLS, escaped)),
+    JSON: json && (() => visible(json)),
+    Text: message.encoding === 'utf8' && (() => visible(message.payload).replace(CONTROLS, escaped)),
     Hex: () => hexLines(bytesOf(message)),
   };
   const options = Object.keys(forms)

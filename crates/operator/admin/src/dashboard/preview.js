@@ -45,7 +45,10 @@ export function previewPanel(preview) {
     else if (answer.sessions.losing + answer.users.losing > 0)
       throw new Error('Nothing was saved yet: clients would lose rights, as shown above. Confirm again to go on.');
   };
-  return { content: [h('div', { class: 'row w6' }, button('Show who is affected', run)), result], check, clear };
+  const renew = async () => {
+    if ((await run())?.error) await clear();
+  };
+  return { content: [h('div', { class: 'row w6' }, button('Show who is affected', run)), result], check, renew };
 }
 
 /// Asks for the effect of these lines. Null stands for rules that are switched off.

@@ -49,7 +49,7 @@ function queueList(client, count, isConnected) {
       ['Size', (message) => bytes(message.bytes), 'num'],
       ['State', deliveryState, 'soft'],
       ['Expires', (message) => expiry(message.expires_in_s), 'soft'],
-      ['Id', (message) => message.id, 'num soft'],
+      ['Delivery', (message) => message.id, 'num soft'],
       mayWrite() && ['', cancelButton, 'side-cell actions'],
     ],
     nothing: () => empty('No queued messages'),
@@ -70,7 +70,7 @@ function obstacle({ receipt_id, sent_before }, isConnected) {
 }
 
 function details(message) {
-  return { 'Receipt id': message.receipt_id && mono(message.receipt_id), State: deliveryState(message) };
+  return { Id: null, Delivery: message.id, 'Receipt id': message.receipt_id && mono(message.receipt_id), State: deliveryState(message) };
 }
 
 function deliveryState({ received, sent_before }) {

@@ -4,6 +4,7 @@ import { ask, newestOnly } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show, update } from './dom.js';
 import { counted, exactTime, whole } from './format.js';
+import { Harm } from './harm.js';
 import { List, trimmed } from './list.js';
 import { mayWrite } from './live.js';
 import { messageView, preview, topicButton } from './message.js';
@@ -109,17 +110,26 @@ function columns(open, remove) {
 /// Shows what is in a branch, and deletes it after a confirmation.
 async function deleteBranch({ topic, count }) {
   const filter = `${topic}+/#`;
-  const { items } = await ask('retained', { query: { filter, limit: PREVIEW_MAX } });
-  const lines = items.map((one) => one.topic);
-  if (count > items.length) lines.push(`and ${whole(count - items.length)} more`);
+  const lossOf = (messages, total) => {
+    const lines = messages.slice(0, PREVIEW_MAX).map((one) => one.topic);
+    if (total > lines.length) lines.push(`and ${whole(total - lines.length)} more`);
+    const text = [h('p', {}, `This deletes ${counted(total, 'retained message')}:`), h('pre', {}, lines.join('\n'))];
+    return { numbers: { total }, text, messages };
+  };
+  // The first count comes from the tree, since reading a large branch takes long.
+  const harm = await Harm.shown(async (values) => {
+    if (!values) return lossOf((await ask('retained', { query: { filter, limit: PREVIEW_MAX } })).items, count);
+    const messages = await messagesOf(filter);
+    return lossOf(messages, messages.length);
+  });
   return dialog({
-    title: `Delete ${counted(count, 'retained message')}?`,
-    text: `This deletes all below "${topic}" on all nodes. Subscribers are not notified. It cannot be undone.`,
-    content: h('pre', { class: 'w6' }, lines.join('\n')),
+    title: `Delete all below "${topic}"?`,
+    text: 'They are deleted on all nodes. Subscribers are not notified. It cannot be undone.',
+    content: harm.element,
     verb: 'Delete the branch',
     danger: true,
-    async submit() {
-      const messages = await messagesUpTo(filter, count);
+    async submit(values) {
+      const { messages } = await harm.check(values);
       for (let start = 0; start < messages.length; start += BATCH)
         await ask('retained', { method: 'POST', body: { messages: messages.slice(start, start + BATCH) } });
       return `Deleted ${counted(messages.length, 'retained message')}`;
@@ -127,14 +137,13 @@ async function deleteBranch({ topic, count }) {
   });
 }
 
-/// The topics that match a filter. Fails if there are more than the operator has confirmed.
-async function messagesUpTo(filter, count) {
+/// The topics that match a filter.
+async function messagesOf(filter) {
   const messages = [];
   let after = '';
   do {
     const found = await ask('retained', { query: { filter, after, limit: BATCH } });
     messages.push(...found.items.map(({ topic }) => ({ topic })));
-    if (messages.length > count) throw new Error('The branch has grown since this preview. Nothing was deleted.');
     after = found.next;
   } while (after);
   return messages;

@@ -175,12 +175,14 @@ function guard(current, preview, advice = 'Confirm again to replace these change
   const seen = new Seen(current, { read: () => ask('rules'), lines, advice, hidden: 'The order has changed.' });
   const panel = previewPanel(async (values) => preview(values, seen.value.items));
   async function change(send) {
-    await panel.check();
     const before = seen.value;
     try {
+      await seen.check();
+      await panel.check();
       return await seen.change((condition) => send(condition, seen.value.items));
     } finally {
-      if (seen.value !== before) await panel.clear();
+      // A conflict comes with the preview for the new state, so that one more confirmation covers both.
+      if (seen.value !== before) await panel.renew();
     }
   }
   return { content: panel.content, change };

@@ -1,7 +1,7 @@
 // Changes that rest on something the operator has seen. The cluster refuses them if that has
 // changed. The dialog then shows the difference, and its next attempt rests on the new state.
 
-import { whole } from './format.js';
+import { visible, whole } from './format.js';
 
 /// Maximum number of lines in a difference.
 const LINES_MAX = 20;
@@ -43,6 +43,14 @@ export class Seen {
     this.#kind = kind;
   }
 
+  /// Fails like `change` if the object has changed, but sends nothing.
+  async check() {
+    const [before, present] = [this.value, await this.#kind.read()];
+    if (before?.etag === present?.etag) return;
+    this.value = present;
+    throw new Error(`Nothing was saved: ${this.#difference(before, present)}`);
+  }
+
   /// Makes a change. `send` gets the headers with the condition.
   async change(send) {
     try {
@@ -66,7 +74,7 @@ export class Seen {
     if (!present) return 'it was deleted meanwhile, or has expired.';
     const { lines, hidden, advice = 'Confirm again to apply your change to this state.' } = this.#kind;
     const all = changedLines(before ? lines(before) : [], lines(present));
-    const shown = all.slice(0, LINES_MAX).map((line) => line.slice(0, LINE_CHARACTERS_MAX));
+    const shown = all.slice(0, LINES_MAX).map((line) => visible(line.slice(0, LINE_CHARACTERS_MAX)));
     if (all.length > LINES_MAX) shown.push(`and ${whole(all.length - LINES_MAX)} more`);
     if (!all.length && hidden) shown.push(hidden);
     return [before ? 'it was changed meanwhile.' : 'it exists already.', ...shown, advice].join('\n');

@@ -37,7 +37,7 @@ const APPENDED = ['In/s', (one) => short(one.appended_per_second), 'num', (one) 
 const SIZE = ['Size', (one) => bytes(one.bytes), 'num', (one) => one.bytes];
 const GROUP_COLUMNS = [
   NAME,
-  ['Backlog', (one) => whole(one.backlog), 'num', (one) => one.backlog],
+  ['Backlog', (one) => known(one, whole(one.backlog)), 'num', (one) => one.backlog],
   OLDEST,
   APPENDED,
   ['Done/s', (one) => short(one.finished_per_second), 'num', (one) => one.finished_per_second],
@@ -48,7 +48,7 @@ const GROUP_COLUMNS = [
 const STREAM_COLUMNS = [
   NAME,
   ['Filters', (one) => filterList(one.filters), 'text wide'],
-  ['Messages', (one) => whole(one.messages), 'num', (one) => one.messages],
+  ['Messages', (one) => known(one, whole(one.messages)), 'num', (one) => one.messages],
   OLDEST,
   APPENDED,
   SIZE,
@@ -127,7 +127,9 @@ function streamPage(page, name) {
   const [state, details] = [h('span'), h('div', { class: 'stack' })];
   const [notice, tiles] = [h('div', { class: 'optional' }), h('div', { class: 'tiles optional' })];
   const chart = backlogCard('Backlog', (sample) => backlogIn(sample, name));
-  const deadLetters = deadLetterCard(name, ['Last member', lastMember]);
+  const deadLetters = deadLetterCard(name, ['Last member', lastMember], () =>
+    ask('streams', { query: { name } }).then(({ streams }) => streams[0]),
+  );
   const actions = h('div', { class: 'row' });
   let latest;
   chart.element.hidden = true;
@@ -209,6 +211,12 @@ export function incomplete({ is_complete }) {
   return !is_complete && [' ', pill('warn', 'incomplete')];
 }
 
+/// A count as far as it is known. Silent partitions may have more.
+function known({ is_complete }, count) {
+  if (is_complete) return count;
+  return String(count) === '0' ? 'unknown' : `≥ ${count}`;
+}
+
 export function incompleteBanner({ is_complete }) {
   return !is_complete && banner('warn', 'Some partitions did not respond: their messages are not counted.');
 }
@@ -252,14 +260,14 @@ function tileTexts(one) {
   if (one.kind === 'stream') {
     const limit = one.bytes_max ? `of ${bytes(one.bytes_max)}` : 'limited by the disk';
     return [
-      ['Messages', short(one.messages), 'stored'],
+      ['Messages', known(one, short(one.messages)), 'stored'],
       oldest('stored'),
       appended,
       ['Size', bytes(one.bytes), limit],
     ];
   }
   return [
-    ['Backlog', short(one.backlog), 'unfinished messages'],
+    ['Backlog', known(one, short(one.backlog)), 'unfinished messages'],
     oldest('unfinished'),
     appended,
     rate('Messages done', one.finished_per_second, one.finished_total),
@@ -298,10 +306,11 @@ function detailCards(one) {
 export function storageFacts(one) {
   const isGroup = one.kind === 'group';
   const keptFor = one.keep_for_seconds ? span(one.keep_for_seconds) : null;
+  const letters = one.dead_letters ? ` and ${counted(one.dead_letters, 'dead letter')}` : '';
   return {
     Filters: one.filters.length > 0 && filterList(one.filters),
     Partitions: `${one.partitions}, by ${one.key === 'topic' ? 'topic' : 'client'}`,
-    Stored: `${counted(one.messages, 'message')} (${bytes(one.bytes)})`,
+    Stored: `${counted(one.messages, 'message')}${letters} (${bytes(one.bytes)})`,
     'Size limit': one.bytes_max ? bytes(one.bytes_max) : 'only the disk',
     'Kept for': isGroup ? `until finished${keptFor ? `, at least ${keptFor}` : ''}` : (keptFor ?? 'no limit'),
     'In flight': one.in_flight_max > 0 && `at most ${whole(one.in_flight_max)} for each worker`,

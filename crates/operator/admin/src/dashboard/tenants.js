@@ -5,6 +5,7 @@ import { seenBan } from './bans.js';
 import { dialog } from './dialog.js';
 import { h } from './dom.js';
 import { bytes, counted, dateAndTime, whole } from './format.js';
+import { Harm } from './harm.js';
 import { List } from './list.js';
 import { isOperator, mayWrite } from './live.js';
 import { button, empty, facts, field, heading, input, pill, prose, reporting, searchField } from './widgets.js';
@@ -122,7 +123,7 @@ function resume({ name, suspension, is_deleted }) {
   });
 }
 
-async function remove({ name }) {
+async function lossByDeletion(name) {
   const { removes, revokes, leaves } = await ask(pathOf(name, 'deletion'));
   const lines = [
     counted(removes.users, 'user'),
@@ -131,19 +132,26 @@ async function remove({ name }) {
     counted(removes.timers, 'timer'),
     ...removes.streams,
   ];
+  const text = [
+    h('pre', {}, lines.join('\n')),
+    revokes.length > 0 && h('p', {}, prose(`It revokes ${revokes.join('; ')}.`)),
+    h('p', {}, prose(`These are the operator's, and stay: ${leaves.join('; ')}.`)),
+  ];
+  const { users, sessions, retained, timers, streams } = removes;
+  return { numbers: { users, sessions, retained, timers, streams: streams.length }, text };
+}
+
+async function remove({ name }) {
+  const harm = await Harm.shown(() => lossByDeletion(name));
   return dialog({
     title: `Delete ${name}?`,
     text: 'This suspends the tenant, and deletes all that it owns. It cannot be undone.',
-    content: [
-      h('pre', { class: 'w6' }, lines.join('\n')),
-      revokes.length > 0 && h('p', { class: 'soft w6' }, prose(`It revokes ${revokes.join('; ')}.`)),
-      h('p', { class: 'soft w6' }, prose(`These are the operator's, and stay: ${leaves.join('; ')}.`)),
-      field('Type its name to confirm', 'w6', input('confirmed', { required: true })),
-    ],
+    content: [harm.element, field('Type its name to confirm', 'w6', input('confirmed', { required: true }))],
     verb: 'Delete the tenant',
     danger: true,
     async submit({ confirmed }) {
       if (confirmed !== name) throw new Error(`That is not ${name}. Nothing was deleted.`);
+      await harm.check();
       let step;
       do step = await ask(pathOf(name, 'deletion'), { method: 'POST' });
       while (!step.is_done);

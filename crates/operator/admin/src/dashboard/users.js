@@ -122,11 +122,19 @@ async function firstPasswordWarning() {
   return !enabled && isOperator() && lockoutWarning('The first password ends anonymous access', text);
 }
 
+/// Shows a warning only while the first of these fields, the password, has a value.
+function whileFilled(fields, warning) {
+  const [password, element] = [fields[0].querySelector('input'), h('div', { class: 'w6 optional' })];
+  password.addEventListener('input', () => show(element, password.value && warning));
+  return element;
+}
+
 function userFields({ groups = [], scram = false }, passwordHelp) {
   const password = input('password', { type: 'password', autocomplete: 'new-password' });
   const generate = button('Generate', () => {
     const random = String.fromCharCode(...crypto.getRandomValues(new Uint8Array(21)));
     Object.assign(password, { type: 'text', value: btoa(random).replace(/[+/]/g, '') });
+    password.dispatchEvent(new Event('input'));
     password.select();
   });
   return [
@@ -158,12 +166,13 @@ function changesOf({ password, groups, scram }, user) {
 
 async function addUser() {
   const blank = { groups: [], scram: false };
+  const fields = userFields(blank, 'It cannot be shown later. Leave it empty for a user with a certificate or token.');
   return dialog({
     title: 'Add a user',
     content: [
       field('User name', 'w6', input('name', { required: true })),
-      userFields(blank, 'It cannot be shown later. Leave it empty for a user with a certificate or token.'),
-      await firstPasswordWarning(),
+      fields,
+      whileFilled(fields, await firstPasswordWarning()),
     ],
     verb: 'Add user',
     async submit(values) {
@@ -184,18 +193,18 @@ export async function saveUser(name, seen, body) {
 async function editUser(user) {
   const seen = seenUser(user.name, user);
   const connected = await connectedNow({ user: user.name });
+  const fields = userFields(user, 'Leave it empty for no change. A new password disconnects clients with the old one.');
   return dialog({
     title: `Edit ${user.name}`,
-    content: [
-      userFields(user, `Leave it empty for no change. A new password disconnects clients with the old one. ${connected}`),
-      await firstPasswordWarning(),
-    ],
+    text: `A change applies to its clients at once. ${connected}`,
+    content: [fields, whileFilled(fields, await firstPasswordWarning())],
     verb: 'Save',
     submit: (values) => saveUser(user.name, seen, changesOf(values, user)),
   });
 }
 
-function editClaims(user) {
+async function editClaims(user) {
+  const connected = await connectedNow({ user: user.name });
   const seen = seenUser(user.name, user);
   const lines = (text) =>
     text
@@ -205,7 +214,7 @@ function editClaims(user) {
   const present = Object.entries(user.claims).map(([name, dates]) => `${name}: ${Object.keys(dates).join(', ')}`);
   return dialog({
     title: `Claims of ${user.name}`,
-    text: 'A stored claim replaces the claim of that name in tokens, even without values.',
+    text: `A stored claim replaces the claim of that name in tokens, even without values. ${connected}`,
     content: [
       present.length > 0 && field('Now', 'w6', h('textarea', { readonly: true, value: present.join('\n') })),
       field('Claim', 'w6', input('name', { required: true, value: Object.keys(user.claims)[0] })),

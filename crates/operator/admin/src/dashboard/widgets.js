@@ -2,7 +2,7 @@
 
 import { queryString } from './api.js';
 import { h, icon } from './dom.js';
-import { clock } from './format.js';
+import { clock, visible } from './format.js';
 
 export function heading(title, subtitle, ...actions) {
   return h(
@@ -38,7 +38,7 @@ const SHORT_NAME_MAX = 28;
 export function mono(name) {
   if (typeof name !== 'string') return h('span', { class: 'mono' }, name);
   const mark = (part, index) => (index % 2 ? h('span', { class: 'blanks' }, part) : part);
-  const parts = name.split(/(^ +| +$| {2,})/).map(mark);
+  const parts = visible(name).split(/(^ +| +$| {2,})/).map(mark);
   return h('span', { class: name.length > SHORT_NAME_MAX ? 'mono' : 'mono short' }, parts);
 }
 
