@@ -105,6 +105,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
             };
             let (user, address) = (target.user.as_deref(), target.address.as_deref());
             let note = user.or(address).and_then(|_| harm::connected(ctl, user, address));
+            let note = note.or_else(|| harm::of_client(ctl, target.client.as_deref()?));
             ctl.send(routes::ban(&BanQuery { replace: *replace }, &ban))?;
             harm::print(note);
             if let Some(name) = target.client.as_deref().or(target.user.as_deref()) {

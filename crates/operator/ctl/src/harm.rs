@@ -34,6 +34,12 @@ pub(super) fn connected(ctl: &Ctl<'_>, user: Option<&str>, address: Option<&str>
     (count > 0).then(|| format!("connected clients that this affects: {count}{more}"))
 }
 
+/// Counts the connection of a client id.
+pub(super) fn of_client(ctl: &Ctl<'_>, client: &str) -> Option<String> {
+    let is_connected = ctl.ask(routes::client(client)).ok()?.session.connected;
+    is_connected.then(|| "connected clients that this affects: 1".to_owned())
+}
+
 /// Counts the clients that a new password affects: all for the first one, which ends anonymous access.
 pub(super) fn of_password(ctl: &Ctl<'_>, user: &str) -> Option<String> {
     let users = ctl.ask(routes::users(&ListQuery::default())).ok()?;

@@ -42,7 +42,7 @@ export class Harm {
     this.element.closest('form').oninput = ({ target }) => {
       if (target instanceof Node && !this.element.contains(target)) this.#waiver.checked = false;
     };
-    throw new Error('Nothing was deleted: it is now more than you have confirmed. Check the numbers, and confirm again.');
+    throw new Error('Nothing was deleted: it is now more than you have confirmed. Check it, and confirm again.');
   }
 
   #show({ numbers, text = null }) {

@@ -118,7 +118,7 @@ async function discardAll({ name }, readGroup) {
   const harm = await Harm.shown(async () => {
     const group = await readGroup();
     const letters = counted(group.dead_letters, 'dead letter');
-    const text = `This deletes ${letters}, including those that a search hides.${uncounted(group)} It cannot be undone.`;
+    const text = `This deletes ${letters}, even if a search hides some.${uncounted(group)} It cannot be undone.`;
     return { numbers: { letters: group.dead_letters, unknown: Number(!group.is_complete) }, text };
   });
   return dialog({

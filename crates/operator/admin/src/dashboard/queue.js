@@ -70,7 +70,8 @@ function obstacle({ receipt_id, sent_before }, isConnected) {
 }
 
 function details(message) {
-  return { Id: null, Delivery: message.id, 'Receipt id': message.receipt_id && mono(message.receipt_id), State: deliveryState(message) };
+  const receipt = message.receipt_id && mono(message.receipt_id);
+  return { Id: null, Delivery: message.id, 'Receipt id': receipt, State: deliveryState(message) };
 }
 
 function deliveryState({ received, sent_before }) {
