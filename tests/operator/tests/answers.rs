@@ -286,7 +286,7 @@ async fn a_command_that_matches_nothing_succeeds_with_a_hint() -> Result<()> {
         ("streams messages whole --publisher meter", "begin with its name"),
         ("streams messages whole --topic other/#", "outside the filters"),
         ("retained delete acme/site/7/power", ""),
-        ("bans add --client acme/meter", ""),
+        ("bans add --client acme/meter", "this affects: 1"),
         ("bans add --user acme.ida", ""),
     ] {
         let output = broker.ctl(&Vec::from_iter(command.split(' ')))?;

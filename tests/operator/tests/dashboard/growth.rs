@@ -1,7 +1,7 @@
-//! A dialog deletes no more messages than the operator has confirmed.
+//! A dialog harms no more than the operator has confirmed.
 
 use anyhow::Result;
-use harness::{Broker, ctl};
+use harness::{Broker, Client, ConnectOptions, ctl};
 use serde_json::json;
 
 use super::{browser, open};
@@ -47,16 +47,34 @@ async fn a_backlog_that_has_grown_is_confirmed_again() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(missing = "chromium", ignore = "needs chromium")]
-async fn a_branch_that_has_grown_is_shown_again() -> Result<()> {
+async fn a_branch_with_a_new_message_is_shown_again() -> Result<()> {
     let (browser, broker) = (browser().await?, Broker::with_config("")?);
     let api = Api::at(broker.admin_addr());
     publish(&api, "site/a", 1)?;
     let mut page = open(&browser, broker.admin_addr(), "retained").await?;
     page.click("Delete site/").await?;
     page.expect("1 retained message").await?;
+    ctl(broker.admin_addr(), "retained delete site/a", "")?;
     publish(&api, "site/b", 1)?;
     page.click("Delete the branch").await?;
     page.expect("site/b").await?;
     page.submit("Delete the branch").await?;
-    page.expect("Deleted 2 retained messages").await
+    page.expect("Deleted 1 retained message").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn a_ban_of_more_clients_than_shown_is_confirmed_again() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::with_config("")?);
+    let _lamp = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("lamp")).await?;
+    let mut page = open(&browser, broker.admin_addr(), "bans").await?;
+    page.click("Add ban").await?;
+    page.fill("kind", "address").await?;
+    page.fill("value", "127.0.0.0/8").await?;
+    page.expect("Connected now: 1 client").await?;
+    let _door = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("door")).await?;
+    page.click("Ban").await?;
+    page.expect(GROWN).await?;
+    assert_eq!(Api::at(broker.admin_addr()).get("/api/v1/bans")?["total"], 0);
+    Ok(())
 }

@@ -2,9 +2,8 @@
 
 import { ask, newestOnly, upload } from './api.js';
 import { dialog } from './dialog.js';
-import { h, show } from './dom.js';
 import { dateAndTime, expiry } from './format.js';
-import { clientNow, connectedNow } from './harm.js';
+import { connectedTo, Harm } from './harm.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
 import { Seen } from './seen.js';
@@ -18,6 +17,7 @@ import {
   iconButton,
   input,
   mono,
+  prose,
   searchField,
   select,
 } from './widgets.js';
@@ -40,8 +40,8 @@ export function bans(page, query) {
     controls: searchField('Client id, user or address', query.filter),
     columns: [
       ['Banned', ({ kind, value }) => (kind === 'client' ? clientLink(value) : mono(value)), 'text'],
-      ['Reason', (ban) => ban.reason, 'text wide'],
-      ['Kind', (ban) => KINDS[ban.kind] ?? 'Tenant', 'soft'],
+      ['Reason', (ban) => prose(ban.reason), 'text wide'],
+      ['Kind', (ban) => KINDS[ban.kind] ?? (ban.kind === 'token' ? 'Revoked token' : 'Tenant'), 'soft'],
       ['Since', (ban) => dateAndTime(ban.since_ms), 'soft'],
       ['Expires', (ban) => expiry(ban.expires_in_s), 'soft'],
       mayWrite() && [
@@ -89,19 +89,20 @@ export function seenBan({ kind, value }, ban, advice) {
   return new Seen(ban, { read, lines, advice });
 }
 
+async function lockedOutBy({ kind, value }) {
+  if (!value || kind === 'fingerprint') return { numbers: {} };
+  const { count, text } = await connectedTo({ [kind]: value });
+  // One client is what any ban is meant to hit.
+  return { numbers: { further: count - 1 }, text };
+}
+
 /// Shows how many connected clients the id, user or address in a form has, while it is typed.
 function matchCount(kind, value) {
-  const [element, newest] = [h('p', { class: 'soft w6 optional' }), newestOnly()];
+  const [harm, newest] = [new Harm(lockedOutBy), newestOnly()];
   let timer;
   const count = async () => {
-    const text = value.value.trim();
-    const counters = {
-      client: clientNow,
-      user: (user) => connectedNow({ user }),
-      address: (address) => connectedNow({ address }),
-    };
-    const sentence = await newest((text && counters[kind.value]?.(text)) || '');
-    if (sentence !== null) show(element, sentence);
+    const result = await newest(lockedOutBy({ kind: kind.value, value: value.value.trim() }));
+    if (result) harm.accept(result);
   };
   count();
   kind.addEventListener('change', count);
@@ -109,7 +110,7 @@ function matchCount(kind, value) {
     clearTimeout(timer);
     timer = setTimeout(count, TYPING_PAUSE_MS);
   });
-  return element;
+  return harm;
 }
 
 /// Asks for a new ban. `identity` has the values to suggest, by kind.
@@ -120,17 +121,19 @@ export function addBan(identity) {
     if (identity) value.value = identity[kind.value] ?? '';
     value.placeholder = kind.value === 'address' ? '192.0.2.7 or 192.0.2.0/24' : '';
   });
+  const harm = matchCount(kind, value);
   let seen;
   return dialog({
     title: 'Add a ban',
     text: 'All matching clients are disconnected and refused. Several clients may share a user or an address.',
-    content: [field('Kind', 'w6', kind), field('Value', 'w6', value), matchCount(kind, value), termFields(UNITS, 3600)],
+    content: [field('Kind', 'w6', kind), field('Value', 'w6', value), harm.element, termFields(UNITS, 3600)],
     verb: 'Ban',
     danger: true,
-    submit(values) {
+    async submit(values) {
       // Blanks around a pasted value are a mistake, but those of a suggested one are part of it.
       const isSuggested = values.value === identity?.[values.kind];
       const ban = { ...values, value: isSuggested ? values.value : values.value.trim() };
+      await harm.check(ban);
       if (seen?.value?.kind !== ban.kind || seen.value.value !== ban.value)
         seen = seenBan(ban, null, 'Confirm again to replace that ban.');
       return seen.change((condition) => saveBan({ ...ban, replace: Boolean(seen.value) }, condition));

@@ -3,15 +3,16 @@
 import { ask, pathName } from './api.js';
 import { h, show } from './dom.js';
 import { counted, span, whole } from './format.js';
+import { orMissing } from './seen.js';
 
 const CLIENTS_MAX = 1000;
 
-/// The part of a dialog that says what a change deletes. `count` resolves to that `text`, and to the
+/// The part of a dialog that says what a change harms. `count` resolves to that `text`, and to the
 /// `numbers` in it. The change must not begin before `check` has passed.
 export class Harm {
   #count;
   #confirmed = {};
-  #text = h('div', { class: 'soft' });
+  #text = h('div', { class: 'soft optional' });
   #waiver = h('input', { type: 'checkbox', name: 'growing' });
   element = h('div', { class: 'stack tight w6 optional' });
 
@@ -23,7 +24,7 @@ export class Harm {
   /// Counts for a dialog that is about to open.
   static async shown(count) {
     const harm = new Harm(count);
-    harm.#show(await count());
+    harm.accept(await count());
     return harm;
   }
 
@@ -33,8 +34,8 @@ export class Harm {
     const now = await this.#count(values);
     const hasGrown = Object.entries(now.numbers).some(([name, number]) => number > (this.#confirmed[name] ?? 0));
     if (!hasGrown || this.#waiver.checked) return now;
-    const wasShown = this.element.hasChildNodes();
-    this.#show(now);
+    const wasShown = this.#text.hasChildNodes();
+    this.accept(now);
     if (!wasShown) throw new Error('Nothing was saved yet. Confirm the warning to go on.');
     // Under steady traffic, no number would ever hold until the click.
     this.element.append(h('label', { class: 'check' }, this.#waiver, 'Go on even if the numbers grow further'));
@@ -42,13 +43,14 @@ export class Harm {
     this.element.closest('form').oninput = ({ target }) => {
       if (target instanceof Node && !this.element.contains(target)) this.#waiver.checked = false;
     };
-    throw new Error('Nothing was deleted: it is now more than you have confirmed. Check it, and confirm again.');
+    throw new Error('Nothing was changed: this affects more than you have confirmed. Check it, and confirm again.');
   }
 
-  #show({ numbers, text = null }) {
+  /// Shows a count. The next confirmation covers it.
+  accept({ numbers, text = null }) {
     this.#confirmed = numbers;
     show(this.#text, text);
-    show(this.element, this.#text);
+    show(this.element, text && this.#text);
   }
 }
 
@@ -62,20 +64,29 @@ export function storedIn({ messages, backlog, dead_letters, is_complete }) {
   return { messages, backlog, dead_letters, unknown: Number(!is_complete) };
 }
 
-/// Resolves to a sentence with the number of connected clients of a `user` or an `address`.
-export function connectedNow(query) {
-  return ask('clients', { query: { ...query, connected: true, limit: CLIENTS_MAX } }).then(
-    ({ items, next }) => `Connected now: ${next ? 'at least ' : ''}${counted(items.length, 'client')}.`,
-    () => 'The number of connected clients is unknown.',
-  );
+async function connectionOf(client) {
+  const found = await orMissing(ask(`clients/${pathName(client)}`));
+  return { items: found?.session.connected ? [found] : [], next: null };
 }
 
-/// Resolves to a sentence that says whether a client id is connected.
-export function clientNow(id) {
-  return ask(`clients/${pathName(id)}`).then(
-    ({ session }) => `Connected now: ${counted(Number(session.connected), 'client')}.`,
-    ({ status }) => (status === 404 ? 'No client has this id now.' : 'The number of connected clients is unknown.'),
-  );
+function connectionsOf(query) {
+  return ask('clients', { query: { ...query, connected: true, limit: CLIENTS_MAX } });
+}
+
+/// Counts the connected clients of a `client` id, a `user` or an `address`.
+/** @param {{client?: string, user?: string, address?: string}} target */
+export async function connectedTo({ client, ...query }) {
+  try {
+    const { items, next } = await (client ? connectionOf(client) : connectionsOf(query));
+    return { count: items.length, text: `Connected now: ${next ? 'at least ' : ''}${counted(items.length, 'client')}.` };
+  } catch {
+    return { count: 0, text: 'The number of connected clients is unknown.' };
+  }
+}
+
+/// Like `connectedTo`, but resolves to the sentence alone.
+export async function connectedNow(target) {
+  return (await connectedTo(target)).text;
 }
 
 /// Counts what new limits delete of a stream or group.

@@ -3,7 +3,7 @@
 import { ask, newestOnly } from './api.js';
 import { dialog } from './dialog.js';
 import { h, show, update } from './dom.js';
-import { counted, exactTime, whole } from './format.js';
+import { counted, exactTime, visible, whole } from './format.js';
 import { Harm } from './harm.js';
 import { List, trimmed } from './list.js';
 import { mayWrite } from './live.js';
@@ -108,19 +108,18 @@ function columns(open, remove) {
 }
 
 /// Shows what is in a branch, and deletes it after a confirmation.
-async function deleteBranch({ topic, count }) {
-  const filter = `${topic}+/#`;
-  const lossOf = (messages, total) => {
-    const lines = messages.slice(0, PREVIEW_MAX).map((one) => one.topic);
-    if (total > lines.length) lines.push(`and ${whole(total - lines.length)} more`);
-    const text = [h('p', {}, `This deletes ${counted(total, 'retained message')}:`), h('pre', {}, lines.join('\n'))];
-    return { numbers: { total }, text, messages };
-  };
-  // The first count comes from the tree, since reading a large branch takes long.
-  const harm = await Harm.shown(async (values) => {
-    if (!values) return lossOf((await ask('retained', { query: { filter, limit: PREVIEW_MAX } })).items, count);
-    const messages = await messagesOf(filter);
-    return lossOf(messages, messages.length);
+async function deleteBranch({ topic }) {
+  const harm = await Harm.shown(async () => {
+    const found = (await messagesOf(`${topic}+/#`)).sort((a, b) => b.stored_at_ms - a.stored_at_ms);
+    const lines = found.slice(0, PREVIEW_MAX).map((one) => visible(one.topic));
+    if (found.length > lines.length) lines.push(`and ${whole(found.length - lines.length)} more`);
+    const sum = `This deletes ${counted(found.length, 'retained message')}, the newest first:`;
+    return {
+      // Each value counts by itself, so a new one is noticed even if the total is the same.
+      numbers: Object.fromEntries(found.map((one) => [`${one.stored_at_ms} ${one.topic}`, 1])),
+      text: [h('p', {}, sum), h('pre', {}, lines.join('\n'))],
+      messages: found.map((one) => ({ topic: one.topic })),
+    };
   });
   return dialog({
     title: `Delete all below "${topic}"?`,
@@ -128,8 +127,8 @@ async function deleteBranch({ topic, count }) {
     content: harm.element,
     verb: 'Delete the branch',
     danger: true,
-    async submit(values) {
-      const { messages } = await harm.check(values);
+    async submit() {
+      const { messages } = await harm.check();
       for (let start = 0; start < messages.length; start += BATCH)
         await ask('retained', { method: 'POST', body: { messages: messages.slice(start, start + BATCH) } });
       return `Deleted ${counted(messages.length, 'retained message')}`;
@@ -143,7 +142,7 @@ async function messagesOf(filter) {
   let after = '';
   do {
     const found = await ask('retained', { query: { filter, after, limit: BATCH } });
-    messages.push(...found.items.map(({ topic }) => ({ topic })));
+    messages.push(...found.items.map(({ topic, stored_at_ms }) => ({ topic, stored_at_ms })));
     after = found.next;
   } while (after);
   return messages;

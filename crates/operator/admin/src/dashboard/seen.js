@@ -14,6 +14,21 @@ export function changedLines(before, after) {
   return [...only('−', before, after), ...only('+', after, before)];
 }
 
+/// The part of a long line in which it begins to differ from the most similar one.
+function excerpt(line, all) {
+  if (line.length <= LINE_CHARACTERS_MAX) return line;
+  const sharedWith = (other) => {
+    // Both begin with their sign and a blank.
+    let end = 2;
+    while (end < line.length && line[end] === other[end]) end += 1;
+    return end;
+  };
+  const others = all.slice(0, LINES_MAX).filter((other) => other[0] !== line[0]);
+  const start = Math.max(0, ...others.map(sharedWith)) - LINE_CHARACTERS_MAX / 2;
+  if (start <= 2) return line.slice(0, LINE_CHARACTERS_MAX);
+  return `${line[0]} …${line.slice(start, start + LINE_CHARACTERS_MAX)}`;
+}
+
 /// The headers of a request that needs an object to be like `value`. Null: it must not exist.
 /** @returns {Record<string, string>} */
 export function conditionOf(value) {
@@ -74,7 +89,7 @@ export class Seen {
     if (!present) return 'it was deleted meanwhile, or has expired.';
     const { lines, hidden, advice = 'Confirm again to apply your change to this state.' } = this.#kind;
     const all = changedLines(before ? lines(before) : [], lines(present));
-    const shown = all.slice(0, LINES_MAX).map((line) => visible(line.slice(0, LINE_CHARACTERS_MAX)));
+    const shown = all.slice(0, LINES_MAX).map((line) => visible(excerpt(line, all)));
     if (all.length > LINES_MAX) shown.push(`and ${whole(all.length - LINES_MAX)} more`);
     if (!all.length && hidden) shown.push(hidden);
     return [before ? 'it was changed meanwhile.' : 'it exists already.', ...shown, advice].join('\n');

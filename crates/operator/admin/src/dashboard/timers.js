@@ -7,6 +7,7 @@ import { bytes, dateAndTime, span } from './format.js';
 import { List } from './list.js';
 import { mayWrite } from './live.js';
 import { messageView, preview, readMessage, showMessage, topicButton } from './message.js';
+import { Seen } from './seen.js';
 import { empty, heading, iconButton, mono, publisherLink, searchField } from './widgets.js';
 
 /// A filter without wildcards also finds the topics below it.
@@ -42,6 +43,7 @@ export function timers(page, query) {
 
   async function cancel({ id }) {
     const timer = await readMessage('timers', { id });
+    const seen = seenTimer(timer);
     const isDone = await dialog({
       title: 'Cancel this timer?',
       text: 'This message will not be published.',
@@ -50,6 +52,7 @@ export function timers(page, query) {
       verb: 'Discard the message',
       danger: true,
       async submit() {
+        await seen.check();
         const { cancelled } = await ask('timers/cancel', { method: 'POST', body: { ids: [id] } });
         return cancelled ? 'Cancelled' : 'The timer was already published or cancelled';
       },
@@ -58,6 +61,16 @@ export function timers(page, query) {
   }
 
   page.append(heading('Timers', 'Messages that will be published later, the earliest first.'), list.element);
+}
+
+/// A timer with a key keeps its id when it is replaced. It has no tag, so its content stands in.
+function seenTimer(timer) {
+  const tagged = (one) => ({ ...one, etag: `${one.due_at_ms} ${one.payload}` });
+  return new Seen(tagged(timer), {
+    read: async () => tagged((await ask('timers', { query: { id: timer.id } })).items[0] ?? timer),
+    lines: ({ due_at_ms, payload }) => [`Due: ${dateAndTime(due_at_ms)}`, `Payload: ${payload}`],
+    advice: 'Confirm again to cancel the new timer.',
+  });
 }
 
 async function open({ id }) {
