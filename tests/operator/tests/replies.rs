@@ -104,7 +104,9 @@ async fn publish_prints_a_reply_without_correlation_data_or_says_that_none_came(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publish_token_reads_only_the_reply_to_its_own_request() -> Result<()> {
     let token = "publish-0123456789abcdef0123456789ab";
-    let broker = Broker::with_config(format!("[admin]\npublish_tokens = ['{token} pump/#']\n"))?;
+    let broker = Broker::with_config(format!(
+        "[admin]\nwrite_tokens = ['write-{token}']\npublish_tokens = ['{token} pump/#']\n"
+    ))?;
     let mut pump = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("pump")).await?;
     pump.subscribe("pump/ask", 1).await?;
     let api = Api::at(broker.admin_addr()).token(token);

@@ -23,6 +23,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::tungstenite::Error;
 use tracing::{debug, warn};
 
+use crate::cause::Cause;
 use crate::connection::{self, Connection};
 use crate::limits::capacity::Capacity;
 use crate::limits::descriptors::DescriptorLimit;
@@ -36,7 +37,6 @@ use crate::net::websocket::{self, Failed};
 use crate::net::websocket_frames;
 use crate::net::{Origin, Stream, reset, unsent};
 use crate::node::Node;
-use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 
 use crate::net::probing::TcpProbes;

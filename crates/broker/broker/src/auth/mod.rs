@@ -28,8 +28,8 @@ use futures_util::future::BoxFuture;
 use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
 
+use crate::cause::Cause;
 use crate::net::Origin;
-use crate::observe::cause::Cause;
 use question::{Question, TopicAnswer};
 
 /// Authentication methods whose data is a token. The names are those of Azure Event Grid.

@@ -31,13 +31,13 @@ use tokio::time::Instant;
 
 use crate::auth::client_access::ClientAccess;
 use crate::auth::{AcceptedLogin, Login, Secret, Step, TOKEN_METHODS, bans};
+use crate::cause::{Cause, HAS_LEFT};
 use crate::limits::connection_slots::{ConnectionSlot, QuotaScope};
 use crate::limits::refusal::Rejected;
 use crate::limits::tenants::Tenant;
 use crate::net::handshakes::HandshakeSlot;
 use crate::net::{Origin, Stream};
 use crate::node::{Node, ReloadableSettings};
-use crate::observe::cause::{Cause, HAS_LEFT};
 use crate::observe::trace::event;
 
 use super::Connection;

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use crate::auth::client_access::{ClientAccess, Denied};
+use crate::cause::{CHECK_RULES, Cause};
 use crate::limits::log_limit::LogLimit;
 use crate::limits::refusal::Rejected;
 use crate::limits::tenant_counts::TenantCounts;
 use crate::net::ending_certificates::EndingCertificates;
-use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::drops::Loss;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::{Refusals, Refused};

@@ -14,7 +14,7 @@ use mqtt_codec::QoS;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::observe::cause::FREE_QUEUES;
+use crate::cause::FREE_QUEUES;
 use crate::observe::refusals::beginning;
 
 /// Maximum number of clients, and of streams, that are kept for each reason.

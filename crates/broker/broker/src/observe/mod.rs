@@ -2,7 +2,6 @@
 
 pub(crate) mod activity;
 pub(crate) mod audit;
-pub(crate) mod cause;
 pub(crate) mod control_characters;
 pub(crate) mod drops;
 pub(crate) mod expired_sessions;

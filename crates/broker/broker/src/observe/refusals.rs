@@ -14,8 +14,8 @@ use mqtt_codec::ReasonCode;
 use parking_lot::Mutex;
 
 use crate::auth::client_access::ClientAccess;
+use crate::cause::Cause;
 use crate::net::Origin;
-use crate::observe::cause::Cause;
 use crate::observe::refusal_page::RefusalPage;
 
 /// Maximum number of refusals kept of each kind. The tenant with the most loses its oldest.

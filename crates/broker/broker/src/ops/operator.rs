@@ -38,10 +38,10 @@ use crate::observe::traffic::Sums;
 use crate::ops::rebalance;
 use crate::routing::mailbox::{Close, DeliveryOptions};
 
+pub use crate::cause::Cause;
 pub use crate::limits::tenant_counts::COUNTED_TENANTS_MAX;
 pub use crate::node::drain::DrainPhase;
 pub use crate::node::idempotency::{IdempotencyKey, KEY_PROPERTY};
-pub use crate::observe::cause::Cause;
 pub use crate::observe::refusals::Refused;
 pub use crate::observe::stories::STORY_CONNECTIONS;
 pub use crate::observe::top::TOP_MINUTES_MAX;

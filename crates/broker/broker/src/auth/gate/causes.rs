@@ -8,7 +8,7 @@ use mqtt_codec::ReasonCode;
 
 use super::service::ServiceError;
 use crate::auth::Denial;
-use crate::observe::cause::Cause;
+use crate::cause::Cause;
 
 /// Maximum length of a reason that quotes a part of a token or of a response.
 const REASON_CHARS_MAX: usize = 300;

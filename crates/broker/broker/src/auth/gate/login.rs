@@ -24,7 +24,7 @@ use super::sources::Passwords;
 use super::{BackendVerdict, Gate, causes};
 use crate::auth::question::{Question, QuestionKind};
 use crate::auth::{AcceptedLogin, Denial, Judgement, Login, LoginMethod, Secret};
-use crate::observe::cause::Cause;
+use crate::cause::Cause;
 
 /// Decision of one authentication method.
 enum Decision {

@@ -17,10 +17,10 @@ use super::offset::parse_offset;
 use super::partition::store_position_command;
 use super::{Borrower, Borrowing};
 use crate::auth::revoked_tokens::readable_from;
+use crate::cause::Cause;
 use crate::connection::Client;
 use crate::connection::handle::SessionHandle;
 use crate::connection::subscribing::Subscriptions;
-use crate::observe::cause::Cause;
 use crate::routing::backlog::opening;
 
 /// Work that has to be complete before a SUBACK.

@@ -7,8 +7,8 @@ use mqtt_session::ProtocolError;
 use tracing::{debug, info};
 
 use super::Client;
+use crate::cause::LOGIN_REQUIRED;
 use crate::connection::End;
-use crate::observe::cause::LOGIN_REQUIRED;
 use crate::routing::mailbox::Close;
 
 impl Client {

@@ -7,8 +7,8 @@ use cluster::{LeaveState, RefusalKind as Kind};
 use mqtt_codec::{Limit, ReasonCode};
 use mqtt_session::{ProtocolError, SubscribeRequest};
 
+use crate::cause::{CHECK_RULES, Cause, LOGIN_REQUIRED};
 use crate::limits::refusal::Rejected;
-use crate::observe::cause::{CHECK_RULES, Cause, LOGIN_REQUIRED};
 use crate::observe::refusals::Refused;
 use crate::routing::mailbox::Close;
 

@@ -5,10 +5,10 @@ use cluster::RefusalKind as Kind;
 use mqtt_codec::ReasonCode;
 use mqtt_session::ProtocolError;
 
+use crate::cause::Cause;
 use crate::limits::decision::{Decision, Fault};
 use crate::limits::refusal::Limited;
 use crate::node::CONTROL_CHARACTERS;
-use crate::observe::cause::Cause;
 use crate::observe::refusals::Refused;
 
 use super::Client;

@@ -8,12 +8,12 @@ use tracing::{debug, info};
 
 use super::PendingConnection;
 use crate::auth::Denial;
+use crate::cause::{Cause, UNDECIDED};
 use crate::connection::CLOSE_TIMEOUT;
 use crate::connection::ending::close;
 use crate::limits::refusal::Rejected;
 use crate::net::{Stream, handshakes, reset};
 use crate::node::Node;
-use crate::observe::cause::{Cause, UNDECIDED};
 use crate::observe::refusals::Refused;
 
 /// Why a connection is not accepted.

@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::renewed_token::may_resume;
 use super::{CheckedConnect, PendingConnection, Refusal};
 use crate::auth::client_access::ClientAccess;
+use crate::cause::Cause;
 use crate::connection::asking::{self, Wanted};
 use crate::net::Stream;
 use crate::node::Node;
-use crate::observe::cause::Cause;
 
 /// Clients pause for up to this time before they try again.
 const PAUSE_MS_MAX: u64 = 300_000;

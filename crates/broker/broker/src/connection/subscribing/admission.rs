@@ -7,9 +7,9 @@ use mqtt_session::Subscription;
 
 use super::Subscriptions;
 use crate::auth::client_access::Denied;
+use crate::cause::Cause;
 use crate::connection::Client;
 use crate::limits::refusal::Limited;
-use crate::observe::cause::Cause;
 
 /// Checks the access rules, then puts the subscription into the tenant's topic space.
 pub(super) fn authorize(client: &Client, subscription: &mut Subscription) -> Result<(), ReasonCode> {

@@ -11,9 +11,9 @@ use tracing::debug;
 
 use super::subscribe::{Entry, PendingSubscribe};
 use super::{Part, Step, SubscribeHandler, stored_filters};
+use crate::cause::Cause;
 use crate::connection::delivering::retained_page;
 use crate::limits::decision::Fault;
-use crate::observe::cause::Cause;
 
 impl SubscribeHandler<'_> {
     /// Whether the requester gets error codes for a fault. Otherwise the connection ends.

@@ -16,13 +16,13 @@ use mqtt_topic::{TopicName, TopicSpace};
 
 use super::keys::KEYS_NEED_UPGRADE;
 use super::{Feed, Operator, ReceiptTally, Runner, WaitingPlace};
+use crate::cause::Cause;
 use crate::limits::decision::{Decision, Fault, NotStored};
 use crate::limits::owner::Owner;
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 use crate::node::entrance::{self, Candidate};
 use crate::node::idempotency::{IdempotencyKey, KeyUse, KeyedMessage};
-use crate::observe::cause::Cause;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_owned};

@@ -5,10 +5,10 @@ use cluster::proto::{DeadLetter, Fence, Stream, StreamRecord};
 use futures_util::future::join_all;
 
 use super::{Operator, Outcome};
+use crate::cause::Cause;
 use crate::limits::capacity::memory_budget;
 use crate::limits::decision::NotStored;
 use crate::limits::refusal::Limited;
-use crate::observe::cause::Cause;
 use crate::routing::distribute::RoutingResult;
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::to_stored;

@@ -6,7 +6,7 @@ use mqtt_codec::ReasonCode;
 use mqtt_topic::{SubscriptionFilter, TopicSpace};
 
 use super::Operator;
-use crate::observe::cause::Cause;
+use crate::cause::Cause;
 
 /// Reason why a subscription was not changed.
 #[derive(Debug)]

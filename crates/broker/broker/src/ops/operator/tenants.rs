@@ -7,10 +7,10 @@ use cluster::proto::{Amount, BoundToken, TenantUsage};
 use mqtt_topic::TopicSpace;
 
 use super::{NewMessage, Operator};
+use crate::cause::Cause;
 use crate::limits::refusal::Limited;
 use crate::limits::tenants::Tenant;
 use crate::node::Node;
-use crate::observe::cause::Cause;
 
 /// The longest wait of a request for its tenant's rate limits. It holds a connection meanwhile.
 const PACE_WAIT_MAX: Duration = Duration::from_secs(1);

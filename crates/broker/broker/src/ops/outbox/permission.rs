@@ -15,8 +15,8 @@ use tracing::info;
 
 use crate::auth::client_access::Denied;
 use crate::auth::{author, bans};
+use crate::cause::{CHECK_RULES, Cause};
 use crate::node::Node;
-use crate::observe::cause::{CHECK_RULES, Cause};
 use crate::observe::drops::Loss;
 use crate::observe::refusals::Refused;
 
