@@ -15,6 +15,7 @@ mod testing;
 
 pub use ::config;
 pub use auth::edited_file;
+pub use limits::crowd::Crowd;
 pub use limits::descriptors::{DescriptorLimit, RESERVED as RESERVED_DESCRIPTORS};
 pub use limits::log_limit::LogLimit;
 pub use limits::overload::account::lowest_budget;

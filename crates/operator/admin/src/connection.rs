@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
-use broker::DescriptorLimit;
+use broker::{Crowd, DescriptorLimit};
 use fair_queue::FairQueue;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use hyper::Request;
@@ -168,10 +168,13 @@ impl LimitedListener {
     pub(crate) async fn serve(mut self, router: Router, mut stopping: watch::Receiver<bool>) {
         let mut connections = JoinSet::new();
         let stop = stopping.clone();
+        // Thousands of requests at once must not keep the node's lease waiting.
+        let crowd = Crowd::new();
         loop {
             tokio::select! {
                 (connection, address) = self.accept() => {
-                    connections.spawn(connection.serve(address, router.clone(), stop.clone()));
+                    let served = connection.serve(address, router.clone(), stop.clone());
+                    connections.spawn(crowd.in_turns(served));
                 }
                 Some(_) = connections.join_next() => {}
                 _ = stopping.changed() => break,

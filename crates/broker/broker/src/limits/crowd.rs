@@ -38,7 +38,7 @@ pub(crate) enum Urgency {
 }
 
 /// The tasks that have stepped aside. Each is at most once in each line.
-pub(crate) struct Crowd {
+pub struct Crowd {
     runtime: RuntimeMetrics,
     lines: Mutex<Lines>,
 }
@@ -89,7 +89,7 @@ impl Line {
 
 impl Crowd {
     /// The crowd of the current runtime.
-    pub(crate) fn new() -> Arc<Self> {
+    pub fn new() -> Arc<Self> {
         Arc::new(Self {
             runtime: Handle::current().metrics(),
             lines: Mutex::default(),
@@ -123,8 +123,8 @@ impl Crowd {
         Poll::Pending
     }
 
-    /// Wraps the start or the end of a connection, so that each poll waits for its turn.
-    pub(crate) fn in_turns<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
+    /// Wraps the start or the end of a connection, or one to the API, so that each poll waits for its turn.
+    pub fn in_turns<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
         let crowd = Arc::clone(self);
         let mut work = Box::pin(work);
         let mut tickets = Tickets::default();
