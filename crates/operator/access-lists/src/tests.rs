@@ -314,10 +314,10 @@ fn extra_columns_are_skipped_only_by_name_or_number() {
         (&*users[0].name, users[0].password.as_deref()),
         ("anna", Some("pw"))
     );
-    for index in 0..all.len() {
+    for (index, line) in [2, 1, 2, 2].into_iter().enumerate() {
         let mut fewer = all.to_vec();
         fewer.remove(index);
-        assert_refused(users::read(text, &fewer, false), "line 2: ");
+        assert_refused(users::read(text, &fewer, false), &format!("line {line}: "));
     }
     let notes = &all[3..];
     assert_eq!(

@@ -68,8 +68,8 @@ pub(super) struct Publishing {
 struct Work {
     /// The cached routes and unsent batches. They are dropped when the client is idle.
     publisher: Option<Box<Publisher<PacketId>>>,
-    /// The topic that was translated last into the tenant's topic space.
-    entered: Option<TopicName>,
+    /// The topic that was translated last into the tenant's topic space. Only tenants have the box.
+    entered: Option<Box<Option<TopicName>>>,
     /// Publishes that wait for earlier messages, in order.
     pending: VecDeque<PendingPublish>,
     wait: Option<Box<Wait>>,
@@ -275,7 +275,8 @@ impl Publishing {
     ) -> Result<(), End> {
         if let Some(tenant) = &client.access.tenant {
             let bounds = client.node.topic_bounds();
-            let entered = tenant.enter(publish.message.publication, bounds, &mut self.work.entered);
+            let last = self.work.entered.get_or_insert_default();
+            let entered = tenant.enter(publish.message.publication, bounds, last);
             publish.message.publication = match entered {
                 Ok(publication) => publication,
                 Err(error) => return refuse_beyond_limit(client, publish.packet_id, error),

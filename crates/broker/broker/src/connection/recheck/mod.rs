@@ -24,7 +24,7 @@ pub(super) struct AccessState {
     /// `Cluster::users_generation` at the last check.
     generation: u64,
     /// `Cluster::access_generation`, and the revision of the stored user at the last check.
-    own_generation: (u64, u64),
+    own_generation: (u32, u32),
     will: Option<Box<OwnWill>>,
     method: Option<Box<Method>>,
 }
@@ -183,12 +183,13 @@ fn check_login(client: &Client) -> Result<(), End> {
 }
 
 /// The generation of the changes that concern all clients, and the revision of a stored user or 0.
-fn own_generation(node: &Node, user: Option<&str>) -> (u64, u64) {
+/// The low bits are enough to notice a change.
+fn own_generation(node: &Node, user: Option<&str>) -> (u32, u32) {
     let generation = node.cluster.access_generation();
     let revision = node
         .cluster
         .read_access(|state| Some(state.users().get(user?)?.revision()));
-    (generation, revision.unwrap_or(0))
+    (generation as u32, revision.unwrap_or(0) as u32)
 }
 
 /// Drops the messages in a clean session's queue that are no longer allowed.
