@@ -17,6 +17,9 @@ pub struct ClusterStatus {
     pub name_id: String,
     /// Whether the cluster waits for a restore, and admits no client.
     pub awaits_restore: bool,
+    /// Whether all nodes know idempotency keys. Absent from a node of 0.7.0.
+    #[serde(default)]
+    pub knows_keys: bool,
     /// Id of the backup for which the cluster has waited. Absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

@@ -113,7 +113,7 @@ pub(super) fn back_up(ctl: &Ctl<'_>, flags: &BackupFlags) -> anyhow::Result<Exit
         "nothing was saved: the node is starting or stopping"
     );
     let (mut head, mut sections) = archive::head(&status, flags.tenant.as_deref(), &flags.only)?;
-    if is_whole && keys::exist(ctl)? {
+    if is_whole && status.knows_keys && keys::exist(ctl)? {
         sections.insert(0, Section::Keys);
         head["sections"] = serde_json::json!(sections);
     }

@@ -56,6 +56,7 @@ pub(super) fn status(this: &Node) -> ClusterStatus {
         cluster_id: status.cluster_id,
         name_id: cluster.name_id(),
         awaits_restore: cluster.awaits_restore(),
+        knows_keys: cluster.protocol() >= cluster::protocol::IDEMPOTENCY_KEYS,
         restored_backup: cluster
             .ops()
             .restored_backup()

@@ -7,7 +7,6 @@ use super::{Outcome, Saver};
 use crate::Ctl;
 use crate::backup_lines::BackupLines;
 use crate::backup_pace::Pace;
-use crate::backup_streams::status_of;
 
 /// Reads some keys from the position `next`, and advances it. Empty at the end.
 fn read(ctl: &Ctl<'_>, next: &mut Option<String>) -> anyhow::Result<Vec<SessionLine>> {
@@ -19,8 +18,7 @@ fn read(ctl: &Ctl<'_>, next: &mut Option<String>) -> anyhow::Result<Vec<SessionL
         };
         let part = ctl.ask(routes::save_sessions(&query))?;
         *next = part.next;
-        // A leader of 0.7.0 answers with sessions.
-        if matches!(part.items.first(), Some(SessionLine::Key(_))) {
+        if !part.items.is_empty() {
             return Ok(part.items);
         }
     }
@@ -29,11 +27,7 @@ fn read(ctl: &Ctl<'_>, next: &mut Option<String>) -> anyhow::Result<Vec<SessionL
 
 /// Whether the cluster has any key to save.
 pub(super) fn exist(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    match read(ctl, &mut Some(String::new())) {
-        // A node of 0.7.0 lacks the parameter.
-        Err(error) if status_of(&error) == Some(400) => Ok(false),
-        keys => Ok(!keys?.is_empty()),
-    }
+    Ok(!read(ctl, &mut Some(String::new()))?.is_empty())
 }
 
 pub(super) fn write(saver: &mut Saver<'_>) -> anyhow::Result<()> {
