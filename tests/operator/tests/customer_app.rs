@@ -126,8 +126,11 @@ impl Reader {
         };
         let mut blocks = code_blocks(&with_free_ports(&std::fs::read_to_string(GUIDE)?));
         blocks.retain(|block| block.language == "sh");
+        let folder = installed_example(with_free_ports)?;
+        // The file of the program under test may have any name.
+        std::os::unix::fs::symlink(program()?.canonicalize()?, folder.path().join("flotilla"))?;
         Ok(Self {
-            folder: installed_example(with_free_ports)?,
+            folder,
             blocks,
             admin: with_free_ports("127.0.0.1:9100"),
         })
@@ -169,10 +172,7 @@ impl Reader {
 
     /// A command in the example's folder, with `flotilla` in the PATH.
     fn command(&self, name: &str) -> Result<Command> {
-        let own = program()?
-            .parent()
-            .context("the program has no folder")?
-            .to_owned();
+        let own = self.folder.path().to_owned();
         let others = std::env::var_os("PATH").context("PATH")?;
         let path = std::env::join_paths(std::iter::once(own).chain(std::env::split_paths(&others)))?;
         let mut command = Command::new(name);
