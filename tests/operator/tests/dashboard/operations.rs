@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use harness::{Broker, BrokerOptions, Client, ConnectOptions, Message};
 
+use super::streams::cell_is;
 use super::{WRITE, browser, fits, open};
 use crate::support::Api;
 
@@ -49,7 +50,8 @@ async fn queued_messages_have_topic_and_size_and_default_settings_are_hidden() -
         .publish(Message::new("logs/boiler", [0; 700]).qos(1))
         .await?;
     let mut page = open(&browser, broker.admin_addr(), "clients/archive").await?;
-    page.expect("logs/boiler\t700 B").await?;
+    page.wait(&cell_is("Topic", "logs/boiler")).await?;
+    page.wait(&cell_is("Size", "700 B")).await?;
 
     page.click("Node").await?;
     page.expect("node.data_dir").await?;
