@@ -21,7 +21,7 @@ export function trimmed(filter) {
 
 export class List {
   #options;
-  #rows = h('div', {}, h('div', { class: 'empty' }, 'Loading…'));
+  #rows = h('fieldset', { class: 'rows' }, h('div', { class: 'empty' }, 'Loading…'));
   #footer = h('div', { class: 'foot-note optional' });
   #timer;
   /// Number of the latest load. Responses to earlier ones are ignored.
@@ -30,6 +30,8 @@ export class List {
   #next = null;
   /// Number of pages shown.
   #pages = 1;
+  /// The button that had the keyboard focus when the rows were disabled.
+  #focused = null;
 
   /// Options: `path` in the API; `controls`, whose named fields become query parameters; `columns`
   /// as for `table`; `nothing(isSearch)`, the content of an empty list; and optionally `limit`,
@@ -52,11 +54,23 @@ export class List {
       options.controls,
     );
     this.element = h('section', { class: 'card' }, this.form, this.#rows, this.#footer);
-    this.reload();
+    this.#load(null);
   }
 
-  /// Loads all shown pages again.
-  reload = () => this.#load(null);
+  /// Loads all shown pages again after a change. Until then their buttons are disabled: a dialog
+  /// would open with the state before that change.
+  reload = () => {
+    this.#focused ??= this.#rows.querySelector(':focus');
+    this.#rows.disabled = true;
+    return this.#load(null);
+  };
+
+  #enableRows() {
+    this.#rows.ariaBusy = 'false';
+    this.#rows.disabled = false;
+    if (document.activeElement === document.body) this.#focused?.focus({ preventScroll: true });
+    this.#focused = null;
+  }
 
   #query() {
     const query = Object.fromEntries(new FormData(this.form));
@@ -68,7 +82,7 @@ export class List {
     this.#timer = setTimeout(() => {
       if (!this.element.isConnected) return;
       if (document.hidden) this.#reloadAfter(REFRESH_MS);
-      else this.reload();
+      else this.#load(null);
     }, delay);
   }
 
@@ -77,7 +91,7 @@ export class List {
     const [generation, began, query] = [++this.#generation, performance.now(), this.#query()];
     const page = await this.#fetchPages(query, after, generation).catch((error) => ({ error }));
     if (generation !== this.#generation) return;
-    this.#rows.ariaBusy = 'false';
+    this.#enableRows();
     if (page.error) {
       show(this.#rows, empty('Cannot load the list', prose(page.error.message), 'warn'));
       show(this.#footer);

@@ -110,7 +110,8 @@ export function table(columns, items, { isPart = false, rowsMax } = {}) {
   const row = (item) =>
     h(
       'tr',
-      {},
+      // A change that no cell shows, such as a new password, must still renew the row's buttons.
+      { 'data-etag': item.etag },
       shown.map(([title, content, classes]) =>
         h('td', { class: classes, 'data-label': title }, content(item)),
       ),
