@@ -128,3 +128,27 @@ async fn invisible_characters_are_escaped() -> Result<()> {
     let mut page = open(&browser, broker.admin_addr(), "retained").await?;
     page.expect(r"pay \u{202e}evil").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn large_json_is_complete_and_only_its_visible_lines_are_laid_out() -> Result<()> {
+    let (browser, broker) = (browser().await?, Broker::with_config("")?);
+    let mut meter = Client::connect(broker.mqtt_addr(), ConnectOptions::v5("meter")).await?;
+    let large = json!(vec![json!({"empty": [], "text": "a\"], b: \\"}); 10_000]);
+    let deep = "[".repeat(1000) + &"]".repeat(1000);
+    for (topic, payload) in [("large", large.to_string()), ("deep", deep.clone())] {
+        meter
+            .publish(Message::new(topic, payload).qos(1).retain())
+            .await?;
+    }
+    let mut page = open(&browser, broker.admin_addr(), "retained").await?;
+    page.click("large").await?;
+    page.expect("\"empty\": [],").await?;
+    let shown = page.eval("document.querySelector('pre').textContent").await?;
+    assert_eq!(shown, format!("{large:#}"));
+    page.wait("document.querySelector('pre').innerText.length < 20_000")
+        .await?;
+    page.click("deep").await?;
+    page.wait(&format!("document.querySelector('pre').textContent === '{deep}'"))
+        .await
+}

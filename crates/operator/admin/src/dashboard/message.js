@@ -12,6 +12,12 @@ const PREVIEW_CHARACTERS = 200;
 const PREVIEW_BYTES = 12;
 /// Bytes in a line of the hex view, and in all of it.
 const [LINE_BYTES, HEX_BYTES_MAX] = [16, 256 * 1024];
+/// Up to 200 lines. The style sheet assumes that height for a block that is out of sight.
+const BLOCK = /(?:[^\n]*\n|[^\n]+){1,200}/g;
+/// A string, an empty array or object, a punctuation mark, or any other value.
+const JSON_TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|\[\s*\]|\{\s*\}|[[\]{},:]|[^\s[\]{},:]+/g;
+/// Indentation grows with the square of the depth.
+const JSON_DEPTH_MAX = 32;
 
 /// A topic in a list, which opens its message.
 export function topicButton(topic, open) {
@@ -71,9 +77,14 @@ function payloadView(message) {
     .filter((name) => forms[name])
     .map((name) => [name, name]);
   const first = isText(message) ? options[0][0] : 'Hex';
-  const text = h('pre', {}, forms[first]());
-  const choice = tabs(options, first, (name) => show(text, forms[name]()));
+  const text = h('pre', {}, blocks(forms[first]()));
+  const choice = tabs(options, first, (name) => show(text, blocks(forms[name]())));
   return h('div', { class: 'stack tight' }, choice, text);
+}
+
+/// Splits a text, so that the browser lays out only the lines in sight. All would take seconds.
+function blocks(text) {
+  return text.match(BLOCK)?.map((lines) => h('span', { class: 'lines' }, lines));
 }
 
 function isText({ payload, encoding }) {
@@ -105,16 +116,32 @@ function hexLines(all) {
   return lines.join('\n');
 }
 
-/// Indents a JSON object or array. Returns null for other text, and if more than its white space
-/// would change, as with duplicate keys, or with large numbers in a browser without `JSON.rawJSON`.
+/// Indents a JSON object or array, and changes nothing but its white space. Returns null for other
+/// text, and for JSON that is nested too deeply.
 function indented(text) {
-  if (!/^\s*[[{]/.test(text)) return null;
-  // @ts-expect-error TypeScript does not know `JSON.rawJSON` yet.
-  const keepSource = (_, value, context) => (context?.source ? JSON.rawJSON(context.source) : value);
+  if (!/^\s*[[{]/.test(text) || !isJson(text)) return null;
+  const parts = [];
+  let depth = 0;
+  const lineBreak = () => `\n${'  '.repeat(depth)}`;
+  for (const token of text.match(JSON_TOKENS)) {
+    if (token === '[' || token === '{') {
+      depth += 1;
+      if (depth > JSON_DEPTH_MAX) return null;
+      parts.push(token, lineBreak());
+    } else if (token === ']' || token === '}') {
+      depth -= 1;
+      parts.push(lineBreak(), token);
+    } else if (token === ',') parts.push(token, lineBreak());
+    else parts.push(token === ':' ? ': ' : token);
+  }
+  return parts.join('');
+}
+
+function isJson(text) {
   try {
-    const result = JSON.stringify(JSON.parse(text, keepSource), null, 2);
-    return result.replace(/\s/g, '') === text.replace(/\s/g, '') ? result : null;
+    JSON.parse(text);
+    return true;
   } catch {
-    return null;
+    return false;
   }
 }
