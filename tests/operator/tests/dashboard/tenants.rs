@@ -41,3 +41,35 @@ async fn a_tenant_is_shown_suspended_resumed_and_deleted() -> Result<()> {
     assert!(page.complaints.is_empty(), "{:?}", page.complaints);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(missing = "chromium", ignore = "needs chromium")]
+async fn try_it_lists_the_resumed_subscriptions_of_a_tenant_by_their_short_names() -> Result<()> {
+    let browser = browser().await?;
+    let broker = Broker::with_config("[tenants]\nfrom = ['user']\n")?;
+    ctl(broker.admin_addr(), "users add acme.ida", "a long password")?;
+    let options = ConnectOptions::v5("door")
+        .persistent()
+        .credentials("acme.ida", b"a long password");
+    let mut door = Client::connect(broker.mqtt_addr(), options).await?;
+    let filters = ["$share/g/jobs", "$thing/up", "doors/+"];
+    for filter in filters {
+        door.subscribe(filter, 1).await?;
+    }
+    door.disconnect().await?;
+
+    let mut page = open(&browser, broker.admin_addr(), "console").await?;
+    page.fill("url", &format!("ws://{}/mqtt", broker.ws_addr()))
+        .await?;
+    page.fill("clientId", "door").await?;
+    page.fill("username", "acme.ida").await?;
+    page.fill("password", "a long password").await?;
+    page.eval("document.querySelector('[name=clean]').checked = false")
+        .await?;
+    page.click("Connect").await?;
+    for filter in filters {
+        page.click(&format!("{filter} · QoS 1 ✕")).await?;
+    }
+    page.wait("document.querySelector('[title=Unsubscribe]') === null")
+        .await
+}

@@ -223,7 +223,7 @@ function open(options) {
     connected: ({ present, clientId = options.clientId }) => {
       state.connected = true;
       note('note', { text: `Connected as ${clientId}${present ? ', resuming its session' : ''}` });
-      if (present) loadSubscriptions(clientId);
+      if (present) loadSubscriptions(clientId, options.username);
     },
     closed: (why) => {
       state.client = null;
@@ -240,13 +240,27 @@ function open(options) {
 }
 
 /// MQTT does not tell a client the subscriptions of its resumed session, but the API does.
-async function loadSubscriptions(clientId) {
+async function loadSubscriptions(clientId, user) {
   const { client } = state;
-  const session = await ask(`clients/${pathName(clientId)}`).catch(() => null);
+  const prefix = await tenantPrefix(clientId, user).catch(() => '');
+  const session = await ask(`clients/${pathName(prefix + clientId)}`).catch(() => null);
   if (client !== state.client) return;
   if (!session?.connection) return note('note', { text: 'The earlier subscriptions of this session cannot be listed' });
-  for (const { filter, qos } of session.subscriptions) state.subscriptions.set(filter, `QoS ${qos}`);
+  for (const { filter, qos } of session.subscriptions) state.subscriptions.set(localFilter(filter, prefix), `QoS ${qos}`);
   redraw();
+}
+
+/// The `TENANT/` that the API puts before this connection's id. Empty without a tenant, or in doubt.
+async function tenantPrefix(clientId, user) {
+  const { items, next } = await ask('clients', { query: { filter: clientId, user, connected: true } });
+  const ids = items.map((one) => one.client_id).filter((id) => id === clientId || id.replace(/^[^/]+\//, '') === clientId);
+  return ids.length === 1 && !next ? ids[0].slice(0, -clientId.length) : '';
+}
+
+/// A filter as the clients of the tenant with this prefix write it.
+function localFilter(filter, prefix) {
+  if (!prefix) return filter;
+  return filter.replace(/^(\$share\/[^/]+\/)?(?:\$tenant\/)?[^/]+\//, '$1');
 }
 
 async function subscribe(name, qos) {
