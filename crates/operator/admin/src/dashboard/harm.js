@@ -12,7 +12,7 @@ const CLIENTS_MAX = 1000;
 export class Harm {
   #count;
   #confirmed = {};
-  #text = h('div', { class: 'soft optional' });
+  #text = h('div', { class: 'harm soft optional' });
   #waiver = h('input', { type: 'checkbox', name: 'growing' });
   element = h('div', { class: 'stack tight w6 optional' });
 

@@ -62,8 +62,10 @@ function nameCell(tenant) {
 }
 
 function details({ name, suspension, quotas, ...usage }) {
-  const volume = (amount, max = {}) =>
-    `${used(amount.messages, max.messages, whole)} messages, ${used(amount.bytes, max.bytes, bytes)}`;
+  const volume = (amount, max = {}) => {
+    const noun = (max.messages || amount.messages) === 1 ? 'message' : 'messages';
+    return `${used(amount.messages, max.messages, whole)} ${noun}, ${used(amount.bytes, max.bytes, bytes)}`;
+  };
   const onEachNode = (max, format, unit = '') => max > 0 && `${format(max)}${unit} on each node`;
   const rate = quotas.publish_per_second_max;
   const all = facts({

@@ -36,7 +36,7 @@ export function users(page, query) {
       }),
       input('claim', {
         type: 'search',
-        placeholder: 'Claim, as pumps=pump-7',
+        placeholder: 'Claim=value',
         'aria-label': 'Claim and value',
         value: query.claim,
       }),
@@ -217,7 +217,7 @@ async function editClaims(user) {
     text: `A stored claim replaces the claim of that name in tokens, even without values. ${connected}`,
     content: [
       present.length > 0 && field('Now', 'w6', h('textarea', { readonly: true, value: present.join('\n') })),
-      field('Claim', 'w6', input('name', { required: true, value: Object.keys(user.claims)[0] })),
+      field('Claim', 'w6', input('name', { required: true, autofocus: true, value: Object.keys(user.claims)[0] })),
       field('Add values', 'w6', h('textarea', { name: 'added', spellcheck: 'false' }), 'One in each line.'),
       field('Remove values', 'w6', h('textarea', { name: 'removed', spellcheck: 'false' }), 'One in each line.'),
     ],
