@@ -15,7 +15,7 @@ use crate::support::Api;
 const REQUESTS: usize = 600;
 
 /// Publishes a message without a thread that waits for the answer.
-async fn post(admin: SocketAddr, message: Value) -> Result<Value> {
+pub(crate) async fn post(admin: SocketAddr, message: Value) -> Result<Value> {
     let body = message.to_string();
     let request = format!(
         "POST /api/v1/publish HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\

@@ -346,7 +346,9 @@ async fn a_plain_restore_sets_no_value_password_or_rule_back() -> Result<()> {
     );
     ensure!(column(&other, "retained", "payload")? == json!(["on", "closed"]));
     ensure!(column(&other, "users", "name")? == json!(["anna", "contractor"]));
-    ensure!(refusal(&other, "restore", &backup) == told);
+    // Only the first restore adds a user, and warns that it has no password.
+    let lines = told.lines().filter(|line| !line.contains("warning: new users"));
+    ensure!(refusal(&other, "restore", &backup).lines().eq(lines));
 
     ctl(&own, "users remove contractor")?;
     change(&own, "closed", "passwd")?;

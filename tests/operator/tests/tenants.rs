@@ -6,7 +6,9 @@ use anyhow::{Context, Result, ensure};
 use harness::{Broker, Client, Cluster, ClusterOptions, ConnectOptions, Message, ctl, wait_for};
 use mqtt_codec::ReasonCode;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
+use crate::replies::post;
 use crate::support::Api;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -211,13 +213,9 @@ async fn a_tenant_waits_for_receipts_although_another_has_taken_all_places() -> 
     .await?;
     door.subscribe("doors/1", 1).await?;
     door.disconnect().await?;
-    let command = move |tenant: &str| {
-        let message = json!({"topic": format!("{tenant}/doors/1"), "qos": 1, "wait_ms": 60_000});
-        Api::at(admin).ask("POST", "/api/v1/publish", Some(&message))
-    };
-    let waiting: Vec<_> = (0..4096)
-        .map(|_| std::thread::spawn(move || command("acme")))
-        .collect();
+    let message = |tenant: &str| json!({"topic": format!("{tenant}/doors/1"), "qos": 1, "wait_ms": 60_000});
+    let command = |tenant| Api::at(admin).ask("POST", "/api/v1/publish", Some(&message(tenant)));
+    let mut waiting = JoinSet::from_iter((0..4096).map(|_| post(admin, message("acme"))));
     let queued = || {
         Api::at(admin)
             .get("/api/v1/tenants/acme")
@@ -226,13 +224,8 @@ async fn a_tenant_waits_for_receipts_although_another_has_taken_all_places() -> 
     wait_for(async || queued().is_ok_and(|count| count == 4096), LIMIT).await?;
     ensure!(command("acme")?.status == 503);
     ensure!(command("globex")?.status == 200);
-    wait_for(
-        async || waiting.iter().any(std::thread::JoinHandle::is_finished),
-        LIMIT,
-    )
-    .await?;
-    let displaced = waiting.into_iter().find(std::thread::JoinHandle::is_finished);
-    let answer = displaced.context("one has ended")?.join().unwrap()?.good()?;
+    let displaced = tokio::time::timeout(LIMIT, waiting.join_next()).await?;
+    let answer = displaced.context("one has ended")???;
     ensure!(answer["items"][0]["receipts"]["waiting"] == 1, "{answer}");
     Ok(())
 }

@@ -19,6 +19,7 @@ pub use limits::crowd::Crowd;
 pub use limits::descriptors::{DescriptorLimit, RESERVED as RESERVED_DESCRIPTORS};
 pub use limits::log_limit::LogLimit;
 pub use limits::overload::account::lowest_budget;
+pub use listener::listen;
 pub use net::ListenerError;
 pub use net::certificates;
 pub use net::proxy_protocol;

@@ -88,7 +88,8 @@ fn is_ipv6_only(address: SocketAddr, all: &[Listener]) -> bool {
     address.is_ipv6() && address.ip().is_unspecified() && address.port() != 0 && all.iter().any(has_ipv4)
 }
 
-fn listen(address: SocketAddr, is_ipv6_only: bool) -> std::io::Result<TcpListener> {
+/// Opens a socket whose backlog takes a burst of thousands of connections.
+pub fn listen(address: SocketAddr, is_ipv6_only: bool) -> std::io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,

@@ -39,7 +39,6 @@ use axum::response::IntoResponse;
 use axum::routing::{any, get};
 use broker::operator::Operator;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
@@ -110,7 +109,7 @@ impl Admin {
         access: Access,
         certificate: Option<Arc<TlsCertificate>>,
     ) -> io::Result<Self> {
-        let listener = TcpListener::bind(bind).await?;
+        let listener = broker::listen(bind, false)?;
         let address = listener.local_addr()?;
         let (stop, stopping) = watch::channel(false);
 

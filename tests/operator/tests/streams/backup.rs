@@ -123,11 +123,12 @@ async fn repeated_restore_does_not_count_a_deleted_stream_as_restored() {
     let old = start_alone();
     ctl(&old, "streams declare audit orders/#");
     publish(old.mqtt_addr(), &["1", "2"]).await;
-    let backup = ctl(&old, "sessions backup");
+    let backup = ctl(&old, "backup");
     let new = start_alone();
-    restore(new.admin_addr(), &backup).unwrap();
+    let restore = || harness::ctl(new.admin_addr(), "restore --output json", &backup).unwrap();
+    restore();
     ctl(&new, "streams delete audit");
-    let again = restore(new.admin_addr(), &backup).unwrap();
+    let again = serde_json::from_str::<Value>(&restore()).unwrap()["sessions"]["streams"].take();
     assert_eq!(again["restored"], json!({"streams": 0, "messages": 0}));
     assert_eq!(again["deleted"], json!({"streams": 1, "messages": 2}));
 }

@@ -2,7 +2,6 @@
 //! authenticator, including enhanced authentication (MQTT 5.0, section 4.12). `Gates` is the
 //! authenticator that follows the configuration.
 
-pub(crate) mod author;
 pub(crate) mod bans;
 pub(crate) mod client_access;
 pub mod edited_file;

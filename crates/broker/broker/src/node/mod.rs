@@ -1,6 +1,7 @@
 //! `Node`: the parts of a running node, which connections and background tasks share. Lower layers
 //! take the parts they use.
 
+pub(crate) mod author;
 pub(crate) mod drain;
 pub(crate) mod entrance;
 pub(crate) mod idempotency;

@@ -6,9 +6,9 @@ use cluster::proto::inspect::Question;
 use cluster::proto::inspected::Answer;
 use cluster::proto::{Author, BoundTokens, Inspected, RefusalCount, RefusalQuery, Story};
 
-use crate::auth::author;
 use crate::net::certificates::now_s;
 use crate::node::Node;
+use crate::node::author;
 use crate::observe::expired_sessions::ExpiredSessions;
 use crate::observe::refusal_page::RefusalPage;
 use crate::ops::operator;

@@ -12,7 +12,6 @@ use mqtt_session::Handshake;
 use mqtt_topic::{TopicFilter, TopicName};
 
 use super::{Origin, PendingConnection, Refusal, SHORT_OF_MEMORY, rejection_of};
-use crate::auth::author;
 use crate::auth::client_access::{ClientAccess, Denied};
 use crate::cause::Cause;
 use crate::connection::asking::OwnWill;
@@ -22,6 +21,7 @@ use crate::limits::owner::Owner;
 use crate::limits::refusal::{Limited, Rejected, SHORT_OF_DISK};
 use crate::net::Stream;
 use crate::node::Node;
+use crate::node::author;
 use crate::node::entrance::{Candidate, Source};
 use crate::observe::refusals::Refused;
 use crate::routing::mailbox::LiveMessage;

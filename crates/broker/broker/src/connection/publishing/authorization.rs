@@ -16,12 +16,12 @@ use mqtt_topic::TopicName;
 
 use super::answers::{acknowledge, fail, refuse};
 use super::{PendingPublish, Publishing, keyed};
-use crate::auth::author;
 use crate::auth::client_access::Denied;
 use crate::auth::question::{Question, QuestionKind, TopicAnswer};
 use crate::connection::client::Failure;
 use crate::connection::{Answer, Client, End, Operation, asking};
 use crate::limits::decision::{Decision, Fault};
+use crate::node::author;
 use crate::node::idempotency::KEY_PROPERTY;
 use crate::routing::mailbox::LiveMessage;
 

@@ -10,7 +10,7 @@ use cluster::proto::{Author, SessionFacts};
 use mqtt_topic::{StreamFilter, SubscriptionFilter, TopicFilter, TopicSpace};
 
 use super::Operator;
-use crate::auth::author;
+use crate::node::author;
 
 impl Operator {
     /// The password file and the rules file of a listener, as they were loaded. An empty name

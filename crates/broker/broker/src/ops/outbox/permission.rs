@@ -13,10 +13,11 @@ use mqtt_codec::ReasonCode;
 use mqtt_topic::TopicName;
 use tracing::info;
 
+use crate::auth::bans;
 use crate::auth::client_access::Denied;
-use crate::auth::{author, bans};
 use crate::cause::{CHECK_RULES, Cause};
 use crate::node::Node;
+use crate::node::author;
 use crate::observe::drops::Loss;
 use crate::observe::refusals::Refused;
 

@@ -13,7 +13,7 @@ use mqtt_codec::QoS;
 use mqtt_topic::TopicName;
 use prost::Message;
 
-use crate::node::Node;
+use super::Node;
 
 /// Maximum size of a stored principal, since wills are replicated. A will whose principal is larger
 /// is stored without it, or as [`of_owner`] reduces it.
