@@ -14,11 +14,11 @@ use crate::support::Api;
 /// Far more than the connections that the listener always has descriptors for.
 const REQUESTS: usize = 600;
 
-/// Publishes a message without a thread that waits for the answer.
-pub(crate) async fn post(admin: SocketAddr, message: Value) -> Result<Value> {
+/// Publishes a message without a thread that waits for the answer. Each line of `headers` ends with CRLF.
+pub(crate) async fn post(admin: SocketAddr, headers: String, message: Value) -> Result<Value> {
     let body = message.to_string();
     let request = format!(
-        "POST /api/v1/publish HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\
+        "POST /api/v1/publish HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n{headers}\
          Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
@@ -39,7 +39,7 @@ async fn many_requests_wait_on_one_response_topic_and_each_gets_its_own_reply() 
     let ask = |number: usize| {
         let message = json!({"topic": "pump/ask", "payload": number.to_string(), "qos": 0,
             "response_topic": "pump/answer", "reply_wait_ms": 60_000});
-        tokio::spawn(post(admin, message))
+        tokio::spawn(post(admin, String::new(), message))
     };
     let waiting = Vec::from_iter((0..REQUESTS).map(ask));
     let mut requests = Vec::new();

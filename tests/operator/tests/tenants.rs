@@ -215,7 +215,9 @@ async fn a_tenant_waits_for_receipts_although_another_has_taken_all_places() -> 
     door.disconnect().await?;
     let message = |tenant: &str| json!({"topic": format!("{tenant}/doors/1"), "qos": 1, "wait_ms": 60_000});
     let command = |tenant| Api::at(admin).ask("POST", "/api/v1/publish", Some(&message(tenant)));
-    let mut waiting = JoinSet::from_iter((0..4096).map(|_| post(admin, message("acme"))));
+    let token = std::fs::read_to_string(broker.data_dir().join("API_TOKEN"))?;
+    let header = format!("Authorization: Bearer {}\r\n", token.trim());
+    let mut waiting = JoinSet::from_iter((0..4096).map(|_| post(admin, header.clone(), message("acme"))));
     let queued = || {
         Api::at(admin)
             .get("/api/v1/tenants/acme")

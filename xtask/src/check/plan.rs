@@ -287,6 +287,7 @@ pub(crate) enum Load {
 const LOADS: &[(&str, Load)] = &[
     ("tests/simulation::", Load::Background),
     ("tests/conformance::", Load::SharedBroker),
+    ("tests/access::secrets_between_nodes::", Load::Cluster),
     ("tests/clients::fleet::", Load::Cluster),
     ("tests/cluster::", Load::Cluster),
     ("tests/crash::", Load::Cluster),
@@ -305,6 +306,8 @@ const LOADS: &[(&str, Load)] = &[
     ("tests/operator::*_in_a_browser", Load::Cluster),
     ("tests/operator::*_nodes::", Load::Cluster),
     ("tests/operator::drain::", Load::Cluster),
+    ("tests/operator::replies::many_requests_", Load::Cluster),
+    ("tests/operator::tenants::a_tenant_waits_", Load::Cluster),
 ];
 
 impl Load {

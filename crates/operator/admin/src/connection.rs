@@ -5,6 +5,7 @@
 //! for the longest time, of the tenant that has the most.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -115,7 +116,7 @@ impl LimitedListener {
         }
     }
 
-    /// Closes a connection if there is no slot for a further one.
+    /// Closes connections if there is no slot for a further one.
     fn make_room(&mut self, stream: &TcpStream) {
         self.slots.retain(|slot| !slot.keep_open.is_closed());
         let count = self.slots.len();
@@ -128,7 +129,9 @@ impl LimitedListener {
             let idleness = Reverse((slot.opening.active_ms.load(Ordering::Relaxed), index));
             lines.insert(slot.opening.tenant.load(Ordering::Relaxed), idleness, index);
         }
-        if let Some(index) = lines.drop_from_longest() {
+        // Several make room at once, so that a flood does not pay for this search with each connection.
+        let closed = std::iter::from_fn(|| lines.drop_from_longest()).take(count / RESERVED_CONNECTIONS);
+        for index in BTreeSet::from_iter(closed).into_iter().rev() {
             self.slots.swap_remove(index);
         }
     }
