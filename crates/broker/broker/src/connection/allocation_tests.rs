@@ -198,8 +198,7 @@ async fn a_ping_frees_the_buffers_of_earlier_messages() {
 }
 
 /// Above 2,048 bytes, every idle client would take the allocator's next size, 2,560 bytes.
-#[test]
-fn a_connection_fits_its_size_of_allocation() {
-    let size = size_of::<super::Connection<Box<dyn crate::net::Stream + Sync>>>();
-    assert!(size <= 2048, "{size} bytes: box a field that few clients use");
-}
+const _: () = assert!(
+    size_of::<super::Connection<Box<dyn crate::net::Stream + Sync>>>() <= 2048,
+    "a connection is too large: box a field that few clients use"
+);
