@@ -286,7 +286,7 @@ pub struct UserChange {
     pub leaves: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
     pub joins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// At most one for each name. Since protocol 10, as are the next two.
+    /// The changes of claims, at most one for each name. Fields 7 to 9 exist since protocol 10.
     #[prost(message, repeated, tag = "7")]
     pub claims: ::prost::alloc::vec::Vec<ClaimChange>,
     #[prost(string, repeated, tag = "8")]

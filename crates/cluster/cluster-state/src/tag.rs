@@ -11,7 +11,7 @@ use crate::placement::Fnv;
 
 /// The tag of an object that does not exist.
 pub const ABSENT: u64 = 0;
-/// As `if_tag`, this accepts any object that exists.
+/// The value of `if_tag` that accepts any object that exists.
 pub const ANY: u64 = 1;
 /// The reason for refusing a command whose condition does not hold.
 pub const CHANGED: &str =

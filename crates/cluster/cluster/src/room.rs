@@ -57,7 +57,7 @@ struct Known {
     /// The hashes of the tenants whose long queues on this node may not grow.
     full_tenants: Vec<u32>,
     missing: Size,
-    /// While the disk is exhausted, the least space that routes have taken on it since then.
+    /// The lowest disk space of routes since the disk became exhausted. `None` while it is not.
     route_bytes_before: Option<u64>,
     memory_use: Option<MemoryUse>,
     /// The outlook for this node's disk, and for its memory.

@@ -26,7 +26,7 @@ use access_lists::{bans, rule_warnings, rules, users};
 
 /// Entries in one request.
 const BATCH: usize = 1000;
-/// In a request, this many values of claims count as one user.
+/// The number of claim values that count as one entry towards `BATCH`.
 const VALUES_PER_USER: usize = 20;
 /// Maximum size of a file: more than the largest export.
 const FILE_BYTES_MAX: u64 = 4 << 30;

@@ -123,7 +123,8 @@ impl Crowd {
         Poll::Pending
     }
 
-    /// Wraps the start or the end of a connection, or one to the API, so that each poll waits for its turn.
+    /// Wraps a future so that each poll waits for its turn. It serves the start and the end of an
+    /// MQTT connection, and a whole connection to the API.
     pub fn in_turns<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> + use<F> {
         let crowd = Arc::clone(self);
         let mut work = Box::pin(work);

@@ -19,7 +19,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         node.cluster.access_changed().await;
         let users = std::mem::take(&mut *node.registry.changed_users.lock());
         let earlier = std::mem::replace(&mut generation, node.cluster.access_generation());
-        // Without access rules, the registry does not know the user of each connection.
+        // The registry knows the user of a connection only if there are access rules. If it does
+        // not know the user, or the change concerns all clients, the connection is woken.
         let concerned = node.registry.select(|facts| match &facts.principal {
             Some(principal) if earlier == generation => {
                 principal.user.as_ref().is_some_and(|user| users.contains(user))

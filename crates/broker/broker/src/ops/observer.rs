@@ -80,7 +80,7 @@ impl NodeObserver {
         self.node.get()?.upgrade()
     }
 
-    /// What `read` finds in the node, or the default while there is no node.
+    /// Calls `read` with the node. Returns the default value while there is no node.
     fn read<T: Default>(&self, read: impl FnOnce(&Arc<Node>) -> T) -> T {
         self.node().as_ref().map(read).unwrap_or_default()
     }

@@ -23,7 +23,7 @@ const EXPIRY_STEP_MS: u64 = 60_000;
 /// The most keys that one `Tick` removes. The rest stays due.
 const EXPIRED_PER_TICK_MAX: usize = 10_000;
 
-/// As in `PublishOnce.key`.
+/// The hashes of the tenant (8 bytes), of the sender (8), and of both with the key's text (16).
 type Key = [u8; 32];
 /// The beginning of a key: the hashes of its tenant and its sender.
 type Sender = [u8; 16];

@@ -32,7 +32,7 @@ pub(super) struct LogFiles {
     /// The names of spare files that are erased, although the engine still plans to reuse them.
     erased: Mutex<BTreeSet<OsString>>,
     directory: PathBuf,
-    /// For a simulated disk, a real directory with the names of its files.
+    /// A real directory that has the names of the files. Only a simulated disk needs it.
     listing: Option<Listing>,
     truncation: Arc<TruncationGuard>,
     reserve: Option<DiskReserve>,

@@ -149,8 +149,8 @@ impl Node {
         Ok(())
     }
 
-    /// The resource that is exhausted, and of which routes have used up what is kept for them. On the
-    /// disk, earlier routes do not count: a worker could get in at no node if a fleet had taken it.
+    /// The exhausted resource, if routes have used up `ROUTE_BYTES_KEPT` of it. On the disk, only
+    /// their growth counts. Otherwise the routes of a fleet would keep workers out of every node.
     fn lacks_for_small_route(&self) -> Option<Limited> {
         let room = self.cluster.room();
         if room.verdict().is_exhausted && room.route_bytes_since_exhausted() > ROUTE_BYTES_KEPT {

@@ -71,7 +71,7 @@ pub struct NewMessage {
     pub original: Option<Original>,
     /// The id for its receipts, if it has to be the same in a repeat.
     pub id: Option<String>,
-    /// Its idempotency key. All messages of a request have the same sender.
+    /// The idempotency key. The keys of all messages in one request belong to the same sender.
     pub key: Option<IdempotencyKey>,
 }
 

@@ -72,13 +72,13 @@ fn check_rules(node: &Node, stored: &Publication, author: Option<&Author>, timer
                 principal,
             )
         }
-        // Without a stored principal, only the user name and the client id are known.
+        // The message has no stored principal, so only the user name and the client id are known.
         None => {
             let verified = match timer {
                 Some(timer) => Some(&*timer.user),
                 None => author.map(Author::user).filter(|user| has_claims(node, user)),
             };
-            // Without a session, the message is recent enough that the rules have not changed.
+            // A message whose publisher has no session is recent, so the rules have not changed.
             let of_session = || Some(node.cluster.sessions().session_info(&stored.publisher)?.user);
             let Some(user) = verified.map(str::to_owned).or_else(of_session) else {
                 return true;
@@ -122,7 +122,7 @@ pub(super) fn needs_lease(node: &Node, messages: &[OutboxMessage]) -> bool {
 fn report(node: &Node, stored: &Publication, principal: &Principal, action: Denied) {
     node.metrics.denied(action);
     let user = cluster::shown_user(principal.user.as_deref().unwrap_or_default()).into_owned();
-    // Without a stored principal, the client's address is not known.
+    // The address is unspecified if the message has no stored principal.
     let address = Some(principal.address.to_canonical()).filter(|address| !address.is_unspecified());
     let address = address.map(|address| address.to_string());
     if let Some(left_out) = node.audit.denials.line() {
