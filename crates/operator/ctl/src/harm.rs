@@ -30,26 +30,33 @@ pub(super) fn connected(ctl: &Ctl<'_>, user: Option<&str>, address: Option<&str>
         ..ClientQuery::default()
     };
     let page = ctl.ask(routes::clients(&query)).ok()?;
-    let (count, more) = (page.items.len(), page.next.map_or("", |_| " or more"));
+    affected(page.items.len() as u64, page.next.map_or("", |_| " or more"))
+}
+
+/// The note about connected clients, unless there are none.
+fn affected(count: u64, more: &str) -> Option<String> {
     (count > 0).then(|| format!("connected clients that this affects: {count}{more}"))
 }
 
 /// Counts the connection of a client id.
 pub(super) fn of_client(ctl: &Ctl<'_>, client: &str) -> Option<String> {
     let is_connected = ctl.ask(routes::client(client)).ok()?.session.connected;
-    is_connected.then(|| "connected clients that this affects: 1".to_owned())
+    affected(is_connected.into(), "")
 }
 
 /// Counts the clients that a new password affects: all for the first one, which ends anonymous access.
 pub(super) fn of_password(ctl: &Ctl<'_>, user: &str) -> Option<String> {
-    let users = ctl.ask(routes::users(&ListQuery::default())).ok()?;
+    let query = ListQuery {
+        limit: Some(1),
+        ..ListQuery::default()
+    };
+    let users = ctl.ask(routes::users(&query)).ok()?;
     connected(ctl, users.enabled.then_some(user), None)
 }
 
 /// Counts the connected clients of a tenant. The request also prints the node's warnings about it.
 pub(super) fn of_tenant(ctl: &Ctl<'_>, name: &str) -> Option<String> {
-    let count = ctl.ask(routes::tenant(name)).ok()?.connections;
-    (count > 0).then(|| format!("connected clients that this affects: {count}"))
+    affected(ctl.ask(routes::tenant(name)).ok()?.connections, "")
 }
 
 /// Counts the sessions that lose rights under these rules.
