@@ -5457,9 +5457,12 @@ pub struct Propose {
     /// No follower reads the entry's effects, so they may learn of its commit later.
     #[prost(bool, tag = "4")]
     pub is_for_leader: bool,
-    /// It has commands that could wait for a round. The leader counts these entries.
+    /// Ignored. Nodes set it up to protocol 9.
     #[prost(bool, tag = "5")]
     pub starts_rounds: bool,
+    /// The number of the entry's proposals that could wait for a round. The leader counts them.
+    #[prost(uint32, tag = "6")]
+    pub load: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Proposed {
@@ -5472,9 +5475,12 @@ pub struct Proposed {
     /// The response of the meta group.
     #[prost(message, optional, tag = "3")]
     pub meta: ::core::option::Option<MetaResponse>,
-    /// The leader has so many entries that the node should send its own in rounds.
+    /// Ignored. Nodes set it up to protocol 9.
     #[prost(bool, tag = "4")]
     pub wants_rounds: bool,
+    /// The length of the leader's rounds, which the node should keep to. 0 if it has none.
+    #[prost(uint64, tag = "5")]
+    pub round_ms: u64,
 }
 /// Asks a group's leader for its commit index.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -84,7 +84,7 @@ pub use streams::{
 };
 pub use ticket_keys::TicketKeys;
 pub use time::{
-    Clock, ClusterClock, Deadline, LONG_ROUND, ROUND, RoundRole, SinceBoot, SystemClock, next_tick,
+    Clock, ClusterClock, Deadline, LONG_ROUND, ROUND_MAX, RoundRole, SinceBoot, SystemClock, next_tick,
     timeout_despite_stall,
 };
 pub use transport::PeerStats;

@@ -32,6 +32,7 @@ mod topic_turns;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use cluster_proto::{ShardId, StreamRecord};
 use cluster_state::shard_of;
@@ -42,7 +43,7 @@ use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
 use crate::room::Room;
-use crate::time::Rounds;
+use crate::time::{Capacity, Rounds};
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
@@ -91,6 +92,16 @@ impl Shards {
         log: RaftLog,
         context: ShardContext,
     ) -> Self {
+        let log = Arc::new(log);
+        let cores = tokio::runtime::Handle::current().metrics().num_workers();
+        // Calls to other nodes hold the rounds, and must not keep the log open.
+        let open_log = Arc::downgrade(&log);
+        let capacity = move || Capacity {
+            cores,
+            sync: open_log
+                .upgrade()
+                .map_or(Duration::ZERO, |log| log.usual_sync_duration()),
+        };
         Self {
             local: local.clone(),
             meta: meta.clone(),
@@ -98,11 +109,12 @@ impl Shards {
             outbox_waiters: slots.iter().map(|_| Arc::default()).collect(),
             remote_queues: RemoteQueues::new(slots.len()),
             slots,
-            log: Arc::new(log),
+            log,
             context,
             room: Room::new(local, meta),
             rounds: Arc::new(Rounds::new(
                 local.clock.clone(),
+                capacity,
                 local.config.has_rounds,
                 local.config.faults,
             )),

@@ -20,6 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
@@ -256,6 +257,11 @@ impl RaftLog {
             let _ = thread.join();
         }
         self.synced.record(self.writer.synced());
+    }
+
+    /// The median duration of the latest syncs, roughly.
+    pub fn usual_sync_duration(&self) -> Duration {
+        self.writer.measure.usual_sync()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::common::REPORT_PAUSE;
 
 const DEVICES: usize = 250;
 /// Pauses vary by a round, so that reports arrive in all parts of it.
-const JITTER_MS: u64 = cluster::ROUND.as_millis() as u64;
+const JITTER_MS: u64 = cluster::ROUND_MAX.as_millis() as u64;
 /// Reports after which the nodes commit in rounds.
 const WARM_UP: usize = 1000;
 const TIMEOUT: Duration = Duration::from_secs(5);

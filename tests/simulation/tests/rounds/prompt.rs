@@ -67,7 +67,7 @@ async fn time_command() -> Result<Duration> {
     for node in 1..=NODES {
         let mut backend = connect_at_last(node, ConnectOptions::v5("backend")).await?;
         for attempt in 0..TRIES {
-            sleep(REPORT_PAUSE + cluster::ROUND * attempt / TRIES).await;
+            sleep(REPORT_PAUSE + cluster::ROUND_MAX * attempt / TRIES).await;
             let began = Instant::now();
             backend
                 .publish(Message::new("commands/valve", "open").qos(1))
@@ -90,7 +90,7 @@ async fn time_request() -> Result<Duration> {
         let mut app = connect_at_last(node, ConnectOptions::v5("app").persistent()).await?;
         app.subscribe("lock/reply", 1).await?;
         for attempt in 0..TRIES {
-            sleep(REPORT_PAUSE + cluster::ROUND * attempt / TRIES).await;
+            sleep(REPORT_PAUSE + cluster::ROUND_MAX * attempt / TRIES).await;
             let began = Instant::now();
             app.publish(
                 Message::new("lock/request", "open")

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::{Cluster, LONG_ROUND, ROUND};
+use cluster::{Cluster, LONG_ROUND, ROUND_MAX};
 use harness::{Client, ConnectOptions, Message, subscription_options};
 use simulator::{Fault, World, connect_at_last, for_seeds_up_to, run, wait_until};
 use tokio::time::sleep;
@@ -124,7 +124,7 @@ async fn acknowledge(world: Arc<World>, leader: Leader) -> Result<()> {
             backend.publish(Message::new("command", "open").qos(1)).await?;
             ensure!(leader.queued() == 1, "the command is not queued");
             device.receive().await?;
-            let mut limit = LONG_ROUND + ROUND;
+            let mut limit = LONG_ROUND + ROUND_MAX;
             if has_next_entry {
                 device.ping().await?;
                 device.subscribe(&format!("other/{node}"), 1).await?;
@@ -182,7 +182,7 @@ async fn die_with_open_mark(world: Arc<World>, leader: Leader) -> Result<()> {
         let before = leader.entries();
         device.publish(job(sent)).await?;
         sent += 1;
-        sleep(ROUND).await;
+        sleep(ROUND_MAX).await;
         // The PUBLISH, the PUBREL and the group's copy. The mark would be the fourth.
         let entries = leader.entries() - before;
         if entries == 3 {

@@ -91,8 +91,8 @@ pub(crate) struct ProposedEntry {
     /// Whether all commands have waited for a round, so the leader may gather the entry with
     /// others.
     pub(crate) may_wait: bool,
-    /// Whether the entry counts towards the load at which the leader asks for rounds.
-    pub(crate) starts_rounds: bool,
+    /// The number of proposals that count towards the leader's load, and so lengthen its rounds.
+    pub(crate) load: u32,
     /// Whether only the leader reads the entry's effects, so followers may learn of it late.
     pub(crate) is_for_leader: bool,
 }
@@ -510,7 +510,7 @@ impl Proposer {
             commands,
             bytes,
             skips_round,
-            starts_rounds,
+            load,
             waiting,
             ..
         } = queue.take_batch();
@@ -541,7 +541,7 @@ impl Proposer {
             encoded,
             without_sync: follows_no_sync.then(|| without_sync(entry.commands)).flatten(),
             may_wait: !skips_round,
-            starts_rounds,
+            load,
             is_for_leader,
         };
         queue.flights.push_back(InFlightEntry {

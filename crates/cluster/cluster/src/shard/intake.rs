@@ -92,7 +92,7 @@ impl Shards {
     /// Whether only the followers that wait for an entry learn of its commit at once. A quiet node
     /// reports urgent entries to all, since no later entry would do so soon.
     fn delays_notices(&self, is_in_round: bool) -> bool {
-        !self.local.is_alone() && (is_in_round || self.rounds.are_on())
+        !self.local.is_alone() && (is_in_round || self.rounds.length().is_some())
     }
 
     /// The cluster downtime by which the shard still has to postpone the expiry of sessions. Every
@@ -179,7 +179,7 @@ impl Shards {
                 self.pending_downtime(&group),
             ),
         };
-        let wants_rounds = propose.starts_rounds && self.rounds.count_forwarded();
+        let round_ms = self.rounds.count_forwarded(propose.load).as_millis() as u64;
         let slot = slot.clone();
         propose_here(&group, payload, move |result| {
             reply.send(match result {
@@ -188,7 +188,8 @@ impl Shards {
                     index: responses.index,
                     responses: responses.shard,
                     meta: responses.meta,
-                    wants_rounds,
+                    round_ms,
+                    ..Proposed::default()
                 }),
                 Err(()) => slot.refusal(Reason::NoQuorum),
             });

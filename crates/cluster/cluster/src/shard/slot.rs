@@ -237,8 +237,9 @@ impl Target for ShardTarget {
             group: group_of(self.slot.id),
             entry: entry.encoded,
             may_wait: entry.may_wait,
-            starts_rounds: entry.starts_rounds,
             is_for_leader: entry.is_for_leader,
+            load: entry.load,
+            ..Propose::default()
         };
         // `ask` has queued the request when it returns, so entries arrive in order.
         let call = peers.ask(leader, propose);
@@ -246,8 +247,8 @@ impl Target for ShardTarget {
             let slot = &self.slot;
             let result = match call.await {
                 Ok(proposed) => {
-                    if proposed.wants_rounds {
-                        self.rounds.join();
+                    if proposed.round_ms > 0 {
+                        self.rounds.join(Duration::from_millis(proposed.round_ms));
                     }
                     if number.is_read_back
                         && let Some(replica) = slot.replica()

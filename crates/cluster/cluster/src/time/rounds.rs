@@ -1,11 +1,13 @@
 //! Rounds: group commit on a busy node. Replication costs nearly the same for one command as for a
 //! hundred, so commands that are not urgent wait for the next round. For example, 10,000 sensors
-//! that each publish once a second share about 60 entries a second in each shard. A node with
-//! little load proposes at once.
+//! that each publish once a second share about 60 entries a second in each shard. Rounds are
+//! shorter with less load, and a node with cores and disk to spare proposes at once.
 //!
-//! Rounds begin at multiples of `ROUND` on the wall clock. Nodes whose clocks agree thus send their
-//! entries at the same moment, and a leader replicates them together. If the clocks differ, the
-//! leader takes each node's entry at once, which only costs more CPU time.
+//! Rounds begin at multiples of their length on the wall clock. Nodes whose clocks agree thus send
+//! their entries at the same moment, and a leader replicates them together. If the clocks differ,
+//! the leader takes each node's entry at once, which only costs more CPU time.
+
+mod length;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,32 +17,32 @@ use tokio::time::Instant;
 
 use super::clock::Clock;
 use crate::base::{FaultInjection, fault};
+pub(crate) use length::Capacity;
+use length::{PERIOD, RoundLength};
 
-/// The time from one round to the next.
-pub const ROUND: Duration = Duration::from_millis(16);
-/// Commands that nobody waits for are proposed in every twelfth round, unless an entry takes them
-/// along earlier.
-pub const LONG_ROUND: Duration = ROUND.saturating_mul(12);
+/// The longest time from one round to the next.
+pub const ROUND_MAX: Duration = Duration::from_millis(16);
+/// Commands that nobody waits for are proposed at this interval, unless an entry takes them along
+/// earlier.
+pub const LONG_ROUND: Duration = ROUND_MAX.saturating_mul(12);
+/// A round has this many steps, in which the following times are given.
+const STEPS: u32 = 16;
 /// A leader gathers the entries that arrive this close to the beginning of a round.
-const GATHER: Duration = Duration::from_millis(3);
+const GATHER: u32 = 3;
 /// The time in a round by which its entries are usually committed. Second steps are proposed then.
-const SECOND_STEP: Duration = Duration::from_millis(6);
+const SECOND_STEP: u32 = 6;
 /// The time for which a leader gathers second steps. It is shorter, since their clients have waited
 /// already.
-const SECOND_GATHER: Duration = Duration::from_millis(2);
-/// The period in which the load is counted, and after which the wall clock is read again.
-const PERIOD: Duration = Duration::from_millis(250);
-/// A node is busy if this many of a period's 16 rounds would have had work. Fewer would share little.
-const USED_ROUNDS_MIN: u32 = 12;
-/// The time for which a node uses rounds after it was found busy.
-const BUSY_FOR: Duration = Duration::from_secs(1);
+const SECOND_GATHER: u32 = 2;
+/// The time for which a node keeps to the rounds that a leader has asked for.
+const ASKED_FOR: Duration = Duration::from_millis(500);
 
 /// Whether a proposal may wait for the next round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoundRole {
     /// The proposal is sent at once, because further work waits for it.
     Skips,
-    /// The proposal can wait. A steady flow of such proposals makes the node use rounds.
+    /// The proposal can wait. The rate of such proposals decides the length of the rounds.
     Starts,
     /// The proposal waits if rounds are in use, but does not count towards the load.
     Joins,
@@ -56,7 +58,7 @@ pub(crate) struct Timing {
     /// Whether other proposals are due at the same time, so the leader may gather them.
     pub(crate) is_in_round: bool,
     /// Whether the proposal counts towards the leader's load.
-    pub(crate) starts_rounds: bool,
+    pub(crate) is_load: bool,
 }
 
 impl Timing {
@@ -65,7 +67,7 @@ impl Timing {
         Self {
             due: Instant::now() + delay,
             is_in_round: false,
-            starts_rounds: false,
+            is_load: false,
         }
     }
 
@@ -76,6 +78,7 @@ impl Timing {
 
 pub(crate) struct Rounds {
     clock: Arc<dyn Clock>,
+    capacity: Box<dyn Fn() -> Capacity + Send + Sync>,
     load: Mutex<Load>,
     /// Whether this node may delay proposals that a client waits for.
     are_allowed: bool,
@@ -86,11 +89,9 @@ struct Load {
     period_began: Instant,
     /// The wall clock at `period_began`.
     wall: Duration,
-    used_rounds: u32,
-    /// The beginning of the last counted round, which may lie ahead.
-    counted_round: Instant,
-    busy_until: Instant,
-    /// The time until which a busy leader on another node has asked for rounds.
+    own: RoundLength,
+    /// The longest rounds that leaders on other nodes have asked for.
+    asked: Duration,
     asked_until: Instant,
 }
 
@@ -101,39 +102,30 @@ impl Load {
         Duration::from_nanos(wall.as_nanos() as u64 % length.as_nanos() as u64)
     }
 
-    fn next_round(&self, now: Instant) -> Instant {
-        now + (ROUND - self.phase(now, ROUND))
-    }
-
-    /// Counts the next round as used. A burst counts once: it shares its commits anyway.
-    fn count(&mut self, now: Instant) {
-        if now >= self.counted_round {
-            self.counted_round = self.next_round(now);
-            self.used_rounds += 1;
-            if self.used_rounds >= USED_ROUNDS_MIN {
-                self.busy_until = now + BUSY_FOR;
-            }
-        }
-    }
-
-    fn has_rounds(&self, now: Instant) -> bool {
-        now < self.busy_until.max(self.asked_until)
+    /// The length of this node's rounds, or `None` if it proposes at once.
+    fn length(&self) -> Option<Duration> {
+        Some(self.own.current.max(self.asked)).filter(|length| !length.is_zero())
     }
 }
 
 impl Rounds {
-    pub(crate) fn new(clock: Arc<dyn Clock>, are_allowed: bool, faults: FaultInjection) -> Self {
+    pub(crate) fn new(
+        clock: Arc<dyn Clock>,
+        capacity: impl Fn() -> Capacity + Send + Sync + 'static,
+        are_allowed: bool,
+        faults: FaultInjection,
+    ) -> Self {
         let now = Instant::now();
         let load = Mutex::new(Load {
             period_began: now,
             wall: Duration::from_millis(clock.wall_ms()),
-            used_rounds: 0,
-            counted_round: now,
-            busy_until: now,
+            own: RoundLength::default(),
+            asked: Duration::ZERO,
             asked_until: now,
         });
         Self {
             clock,
+            capacity: Box::new(capacity),
             load,
             are_allowed,
             faults,
@@ -144,12 +136,18 @@ impl Rounds {
     fn load(&self) -> (MutexGuard<'_, Load>, Instant) {
         let mut load = self.load.lock();
         let now = Instant::now();
-        if now - load.period_began >= PERIOD {
+        let elapsed = now - load.period_began;
+        if elapsed >= PERIOD {
             load.period_began = now;
             load.wall = Duration::from_millis(self.clock.wall_ms());
-            load.used_rounds = 0;
+            if self.are_allowed {
+                load.own.end_period(elapsed, (self.capacity)());
+            }
         }
-        fault!(self.faults, eager_rounds => load.busy_until = now + BUSY_FOR);
+        if now >= load.asked_until {
+            load.asked = Duration::ZERO;
+        }
+        fault!(self.faults, eager_rounds => load.own.current = ROUND_MAX);
         (load, now)
     }
 
@@ -162,21 +160,20 @@ impl Rounds {
             return Timing::at_once();
         }
         let (mut load, now) = self.load();
-        let starts_rounds = role != RoundRole::Joins;
-        if starts_rounds {
-            load.count(now);
-        }
-        let is_in_round = load.has_rounds(now);
-        let due = match role {
-            _ if !is_in_round => now,
-            RoundRole::Follows => now + SECOND_STEP.saturating_sub(load.phase(now, ROUND)),
-            _ if leads() => now + (ROUND - load.phase(now + ROUND - GATHER, ROUND)),
-            _ => load.next_round(now),
-        };
+        let is_load = role != RoundRole::Joins;
+        load.own.proposals += u64::from(is_load);
+        let wait = load.length().map(|length| {
+            let step = length / STEPS;
+            match role {
+                RoundRole::Follows => (SECOND_STEP * step).saturating_sub(load.phase(now, length)),
+                _ if leads() => length - load.phase(now + length - GATHER * step, length),
+                _ => length - load.phase(now, length),
+            }
+        });
         Timing {
-            due,
-            is_in_round,
-            starts_rounds,
+            due: now + wait.unwrap_or_default(),
+            is_in_round: wait.is_some(),
+            is_load,
         }
     }
 
@@ -189,37 +186,44 @@ impl Rounds {
         Timing {
             due: now + (limit - load.phase(now + limit, LONG_ROUND)),
             is_in_round: true,
-            starts_rounds: false,
+            is_load: false,
         }
     }
 
-    /// Counts another node's entry for a shard that this node leads. Returns whether that node
-    /// should keep to rounds: in a large cluster, only the leader sees the whole load.
-    pub(crate) fn count_forwarded(&self) -> bool {
-        let (mut load, now) = self.load();
-        load.count(now);
-        self.are_allowed && now < load.busy_until
+    /// Counts another node's proposals for a shard that this node leads. Returns the length of the
+    /// rounds that it should keep to: only the leader sees the shard's whole load.
+    pub(crate) fn count_forwarded(&self, proposals: u32) -> Duration {
+        let (mut load, _) = self.load();
+        load.own.proposals += u64::from(proposals);
+        load.own.current
     }
 
-    /// Keeps to rounds for a busy leader. This is not passed on, or nodes would ask each other for ever.
-    pub(crate) fn join(&self) {
+    /// Keeps to the rounds of a busy leader. This is not passed on, or nodes would ask each other
+    /// for ever.
+    pub(crate) fn join(&self, length: Duration) {
         let (mut load, now) = self.load();
-        load.asked_until = now + BUSY_FOR;
+        if self.are_allowed && length >= load.asked {
+            load.asked = length.min(ROUND_MAX);
+            load.asked_until = now + ASKED_FOR;
+        }
     }
 
-    /// Whether this node keeps to rounds now.
-    pub(crate) fn are_on(&self) -> bool {
-        let (load, now) = self.load();
-        self.are_allowed && load.has_rounds(now)
+    /// The length of this node's rounds, or `None` if it proposes at once.
+    pub(crate) fn length(&self) -> Option<Duration> {
+        self.load().0.length()
     }
 
     /// The time until which a leader waits for more entries. Returns `None` if none are due about
     /// now.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
         let (load, now) = self.load();
-        let left_of =
-            |begin: Duration, length: Duration| length.checked_sub(load.phase(now + ROUND - begin, ROUND));
-        let left = left_of(ROUND - GATHER, 2 * GATHER).or_else(|| left_of(SECOND_STEP, SECOND_GATHER))?;
+        // Without rounds, only the entries of a long round may wait.
+        let length = load.length().unwrap_or(ROUND_MAX);
+        let step = length / STEPS;
+        let left_of = |begin: u32, steps: u32| {
+            (steps * step).checked_sub(load.phase(now + length - begin * step, length))
+        };
+        let left = left_of(STEPS - GATHER, 2 * GATHER).or_else(|| left_of(SECOND_STEP, SECOND_GATHER))?;
         Some(now + left)
     }
 }

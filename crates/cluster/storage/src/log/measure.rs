@@ -1,6 +1,7 @@
 //! Metrics of the log's writer.
 
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
@@ -8,6 +9,7 @@ pub(super) struct Measure {
     entries: Counter,
     bytes: Counter,
     syncs: Histogram,
+    usual_sync_us: AtomicU64,
 }
 
 impl Measure {
@@ -28,6 +30,7 @@ impl Measure {
             entries: counter!("flotilla_storage_log_entries_total"),
             bytes: counter!("flotilla_storage_log_bytes_total"),
             syncs: histogram!("flotilla_storage_sync_duration_seconds"),
+            usual_sync_us: AtomicU64::new(0),
         }
     }
 
@@ -38,7 +41,21 @@ impl Measure {
     pub(super) fn wrote(&self, bytes: usize, synced_since: Option<Instant>) {
         self.bytes.increment(bytes as u64);
         if let Some(since) = synced_since {
-            self.syncs.record(since.elapsed());
+            let duration = since.elapsed();
+            self.syncs.record(duration);
+            let usual = moved_towards(self.usual_sync(), duration);
+            self.usual_sync_us
+                .store(usual.as_micros() as u64, Ordering::Relaxed);
         }
     }
+
+    pub(super) fn usual_sync(&self) -> Duration {
+        Duration::from_micros(self.usual_sync_us.load(Ordering::Relaxed))
+    }
+}
+
+/// A moving estimate of the median. It moves in small steps, so one stalled sync changes little.
+fn moved_towards(usual: Duration, latest: Duration) -> Duration {
+    let step = usual / 16 + Duration::from_micros(20);
+    latest.clamp(usual.saturating_sub(step), usual + step)
 }

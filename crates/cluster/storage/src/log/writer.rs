@@ -151,7 +151,7 @@ pub(super) struct Writer {
     pub(super) damage: OnceLock<String>,
     wake: Condvar,
     readers: [Mutex<()>; READERS],
-    measure: Measure,
+    pub(super) measure: Measure,
 }
 
 /// The rest of queueing an operation, to be done once the caller has released its locks.

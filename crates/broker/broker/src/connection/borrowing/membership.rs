@@ -464,8 +464,8 @@ impl Membership {
             membership: self.id,
             number: self.request_count,
             credit,
-            quantum: (self.finish_rate.previous as u64 * cluster::ROUND.as_millis() as u64 / RATE_PERIOD_MS)
-                as u32,
+            quantum: (self.finish_rate.previous as u64 * cluster::ROUND_MAX.as_millis() as u64
+                / RATE_PERIOD_MS) as u32,
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
             since_ms: self.borrower.since_ms,

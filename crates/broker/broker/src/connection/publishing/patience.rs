@@ -8,11 +8,11 @@
 //! A client earns *credit* by publishing while answers are outstanding. It loses credit when it
 //! falls silent before an answer, above all at its *window*, its limit of unanswered messages.
 
-use cluster::{ROUND, RoundRole};
+use cluster::{ROUND_MAX, RoundRole};
 use mqtt_codec::QoS;
 
 /// A client that pauses this long after an answer did not wait for it.
-const PAUSE_MS: u64 = 5 * ROUND.as_millis() as u64;
+const PAUSE_MS: u64 = 5 * ROUND_MAX.as_millis() as u64;
 /// A client that is silent this long before an answer may have waited for it.
 const SILENCE_MS: u64 = 6;
 /// The most rounds that a client loses when it begins to wait for its answers.

@@ -114,8 +114,8 @@ pub(super) struct Batch {
     deliveries: usize,
     /// Whether one of the proposals has not waited for a round (group commit).
     pub(super) skips_round: bool,
-    /// Whether one of the proposals counts towards the load at which the leader asks for rounds.
-    pub(super) starts_rounds: bool,
+    /// The number of proposals that count towards the leader's load.
+    pub(super) load: u32,
     /// Each proposal's number of commands, and its callback.
     pub(super) waiting: Vec<(usize, BatchDone)>,
 }
@@ -131,7 +131,7 @@ impl Batch {
         self.bytes += proposal.bytes;
         self.deliveries += proposal.deliveries;
         self.skips_round |= !proposal.timing.is_in_round;
-        self.starts_rounds |= proposal.timing.starts_rounds;
+        self.load += u32::from(proposal.timing.is_load);
         self.waiting.push((proposal.commands.len(), proposal.done));
         self.commands.add(proposal.commands, proposal.bytes);
     }

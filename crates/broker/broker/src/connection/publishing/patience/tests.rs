@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use cluster::{ROUND, RoundRole};
+use cluster::{ROUND_MAX, RoundRole};
 use mqtt_codec::QoS;
 
 use super::{CREDIT_MAX, PAUSE_MS, Patience};
@@ -44,7 +44,7 @@ impl Model {
             self.patience.note_publish(self.now, QoS::AtLeastOnce, false);
             let proposed = if self.patience.role() == RoundRole::Starts {
                 waited += 1;
-                (self.now + 1).next_multiple_of(ROUND.as_millis() as u64)
+                (self.now + 1).next_multiple_of(ROUND_MAX.as_millis() as u64)
             } else {
                 skipped += 1;
                 self.now
