@@ -555,17 +555,7 @@ pub struct RoomOutlook {
 }
 /// Nested message and enum types in `RoomOutlook`.
 pub mod room_outlook {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum State {
         Fine = 0,
@@ -1203,17 +1193,7 @@ pub struct Growth {
 }
 /// Nested message and enum types in `Growth`.
 pub mod growth {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Phase {
         /// Shards create the new partitions. Messages still go to the earlier ones.
@@ -2695,17 +2675,7 @@ pub struct Returned {
 }
 /// Nested message and enum types in `Returned`.
 pub mod returned {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Receivers {
         /// At least one of the receivers is connected.
@@ -2848,17 +2818,7 @@ pub struct Rejected {
 }
 /// Nested message and enum types in `Rejected`.
 pub mod rejected {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,
@@ -3824,17 +3784,7 @@ pub struct Measure {
 }
 /// Nested message and enum types in `Measure`.
 pub mod measure {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Kind {
         Sessions = 0,
@@ -4201,17 +4151,7 @@ pub struct FoundRoute {
 }
 /// Nested message and enum types in `FoundRoute`.
 pub mod found_route {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Certainty {
         /// The node does not hold the filter, or has not heard from all nodes yet.
@@ -4745,7 +4685,7 @@ pub struct AdoptRequest {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub shards: u32,
-    /// All members, the founder first.
+    /// The founder, whose address its certificate must cover. Empty from version 0.7.0.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<Member>,
 }
@@ -5251,17 +5191,7 @@ pub struct Failed {
 }
 /// Nested message and enum types in `Failed`.
 pub mod failed {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reason {
         Unknown = 0,

@@ -112,3 +112,24 @@ async fn a_node_with_a_certificate_for_other_hosts_is_refused() -> Result<()> {
     publish(&mut publisher, "quiet", "still here", 1).await?;
     expect_text(&mut reader, "still here").await
 }
+
+/// Only the first node counts three nodes, since it is no seed. It also has the smallest address.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_certificate_for_other_hosts_founds_no_cluster() -> Result<()> {
+    let files = TempDir::new()?;
+    let mut cluster = Cluster::prepare(ClusterOptions {
+        seeds: vec![vec![1, 2]; 3],
+        cluster_keys: format!("expect = 3\n{}", peer_keys(files.path())),
+        ..ClusterOptions::default()
+    })?;
+    let hosts = [1, 2].map(|node| cluster.peer_addr(node).ip().to_string());
+    write_peer_certificate(files.path(), &hosts)?;
+    block_in_place(|| (0..3).try_for_each(|node| cluster.launch(node)))?;
+    let is_refused = || cluster.log(0).contains("certificate is not valid for its host");
+    wait_for(async || is_refused(), RECOVERY)
+        .await
+        .with_context(|| cluster.log(0))?;
+    let log = cluster.log(0);
+    ensure!(!log.contains("founding a cluster"), "{log}");
+    Ok(())
+}

@@ -264,7 +264,7 @@ impl Membership {
         let request = AdoptRequest {
             cluster_id: cluster_id.clone(),
             shards: u32::from(self.local.config.shards),
-            members: Vec::new(),
+            members: vec![self.own_member()],
         };
         for other in everybody
             .values()
