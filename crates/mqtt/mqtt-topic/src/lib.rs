@@ -14,7 +14,7 @@ mod tree;
 
 pub use changes::{ChangeStamp, FilterChanges};
 pub use error::TopicError;
-pub use overlap::{copies_per_identifier, levels_overlap};
+pub use overlap::{copies_per_identifier, levels_overlap, overlaps};
 pub use share::{ShareName, SubscriptionFilter, expand_queue, queue_as_share};
 pub use space::{SPACE_NAME_BYTES_MAX, TopicSpace};
 pub use stream_filter::StreamFilter;

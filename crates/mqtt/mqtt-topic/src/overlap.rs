@@ -15,6 +15,16 @@ pub fn copies_per_identifier(identifiers: &[u32]) -> Vec<&[u32]> {
     copies
 }
 
+/// Whether any topic matches both filters.
+pub fn overlaps(one: &str, other: &str) -> bool {
+    // Leading wildcards do not match topics that begin with `$`. [MQTT-4.7.2-1]
+    let is_wild = |filter: &str| filter.starts_with(['+', '#']);
+    if (one.starts_with('$') && is_wild(other)) || (other.starts_with('$') && is_wild(one)) {
+        return false;
+    }
+    levels_overlap(one, other)
+}
+
 /// Whether a topic can match both filters, if wildcards also match a first level with `$`.
 pub fn levels_overlap(one: &str, other: &str) -> bool {
     let mut one = one.split('/');

@@ -43,7 +43,7 @@ impl TrackedTopics {
     pub(crate) fn concerns(&self, filter: &TopicFilter) -> bool {
         self.filters
             .iter()
-            .any(|tracked| access::rules::overlaps(tracked.as_str(), filter.as_str()))
+            .any(|tracked| mqtt_topic::overlaps(tracked.as_str(), filter.as_str()))
     }
 
     /// Whether a message has receipts. The broker's own events never have any.

@@ -1,9 +1,9 @@
 //! Computes how much of a topic filter a client may receive.
 
-use mqtt_topic::TopicFilter;
+use mqtt_topic::{TopicFilter, overlaps};
 
 use super::Effect;
-use super::permissions::{Filled, overlaps};
+use super::permissions::Filled;
 
 /// The part of a topic filter that a client may receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,9 +4,9 @@
 use std::borrow::Cow;
 
 use hash_maps::HashMap;
+use mqtt_topic::overlaps;
 
 use super::condition::Condition;
-use super::permissions::overlaps;
 use super::shadowing::covers;
 use super::template::{Part, Template};
 use super::{Action, Effect, Rule, Rules};

@@ -26,7 +26,7 @@ use template::Template;
 pub use auto_subscription::AutoSubscription;
 pub use coverage::Coverage;
 pub use difference::{Topics, lost_topics};
-pub use permissions::{Permissions, Verdict, overlaps};
+pub use permissions::{Permissions, Verdict};
 pub use syntax_warnings::{mosquitto_syntax_warnings, syntax_warnings};
 
 /// Maximum number of rules in a file.

@@ -4,7 +4,7 @@ mod acl;
 
 use std::borrow::Cow;
 
-use mqtt_topic::{TopicFilter, TopicName};
+use mqtt_topic::{TopicFilter, TopicName, overlaps};
 
 use super::condition::Condition;
 use super::coverage::{Coverage, allows_part};
@@ -440,14 +440,4 @@ impl Verdict {
             (false, false) => format!("{effect} by line {line} of the access rules"),
         }
     }
-}
-
-/// Whether any topic matches both filters.
-pub fn overlaps(one: &str, other: &str) -> bool {
-    // Leading wildcards do not match topics that begin with `$`. [MQTT-4.7.2-1]
-    let is_wild = |filter: &str| filter.starts_with(['+', '#']);
-    if (one.starts_with('$') && is_wild(other)) || (other.starts_with('$') && is_wild(one)) {
-        return false;
-    }
-    mqtt_topic::levels_overlap(one, other)
 }
