@@ -269,13 +269,13 @@ impl<'a> Link<'a> {
         let is_qos_0 = publish.qos == QoS::AtMostOnce;
         let is_answer = is_qos_0
             && self.outbound.may_retain
-            && topics.may_send_to(topic)
+            && topics.may_send_to(topic.as_str())
             && topics.subscriptions_for(topic) == 0;
         let mut mirror = self.mirror.lock();
         let may_be_replay =
             publish.retain && (is_answer || mirror.link.is_replaying) && !message.payload().is_empty();
         let is_replay = may_be_replay && mirror.received(message, topics.subscriptions_for(topic).max(1));
-        mirror.link.is_readable |= is_replay && topics.may_send_to(topic);
+        mirror.link.is_readable |= is_replay && topics.may_send_to(topic.as_str());
         if !is_qos_0 {
             mirror.link.queued_at = Some(Instant::now());
         }

@@ -6,7 +6,7 @@ use broker::operator::{NewMessage, RESTORING_PUBLISHER};
 use cluster::proto::Publication;
 use futures_util::future::join_all;
 use hash_maps::HashMap;
-use mqtt_topic::levels_overlap;
+use mqtt_topic::overlaps;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -52,8 +52,7 @@ pub(super) async fn without_known(
             .map_or(0, |seconds| context.operator.now_ms() + u64::from(seconds) * 1000);
         let is_known = |value: &Publication| {
             let is_written_here = value.publisher != stream.name && value.publisher != RESTORING_PUBLISHER;
-            let is_own =
-                is_written_here && outgoing.iter().any(|filter| levels_overlap(filter, &value.topic));
+            let is_own = is_written_here && outgoing.iter().any(|filter| overlaps(filter, &value.topic));
             is_own
                 || value.payload == message.payload
                     && value.expires_at_ms.abs_diff(expires_at_ms) < EXPIRY_TOLERANCE_MS

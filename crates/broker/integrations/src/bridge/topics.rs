@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use config::Integration;
 use mqtt_codec::Publication;
-use mqtt_topic::{SubscriptionFilter, TopicName, levels_overlap};
+use mqtt_topic::{SubscriptionFilter, TopicName, levels_overlap, overlaps};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use crate::definition::{Mistake, mistake};
@@ -68,14 +68,12 @@ impl Topics {
             .iter()
             .filter_map(|filter| SubscriptionFilter::parse(filter.as_str().into()).ok())
             .collect();
-        for filter in topics.subscribed.iter().filter(|filter| {
-            topics
-                .sent
-                .iter()
-                .any(|sent| levels_overlap(sent, filter.filter().as_str()))
-        }) {
-            if filter.share().is_some() {
-                let filter = filter.filter().as_str();
+        for subscribed in &topics.subscribed {
+            let filter = subscribed.filter().as_str();
+            if !topics.may_send_to(filter) {
+                continue;
+            }
+            if subscribed.share().is_some() {
                 return mistake(
                     "subscribe",
                     format!("the shared subscription of {filter:?} would get the bridge's own messages back"),
@@ -102,11 +100,14 @@ impl Topics {
             .is_none_or(|template| template.fields().any(|field| *field == Field::Topic))
     }
 
-    /// Whether the bridge may send messages to a remote topic.
-    pub(super) fn may_send_to(&self, topic: &TopicName) -> bool {
-        self.sent
-            .iter()
-            .any(|filter| levels_overlap(filter, topic.as_str()))
+    /// Whether the bridge may send messages to a remote topic, or to any topic of a remote filter.
+    pub(super) fn may_send_to(&self, remote: &str) -> bool {
+        // A template or a removed prefix can bring a level with `$` to the front.
+        let moves_levels = self.template.is_some() || self.prefixes.iter().any(|(_, new)| new.is_empty());
+        if moves_levels && remote.starts_with('$') {
+            return self.sent.iter().any(|sent| levels_overlap(sent, remote));
+        }
+        self.sent.iter().any(|sent| overlaps(sent, remote))
     }
 
     /// The number of filters of `subscribe` that match a remote topic.
@@ -173,7 +174,7 @@ impl Topics {
             return vec![format!("{levels}#")];
         }
         let is_partly_below =
-            |local: &String| !filter.starts_with(local) && levels_overlap(filter, &format!("{local}#"));
+            |local: &String| !filter.starts_with(local) && overlaps(filter, &format!("{local}#"));
         let partial = self.prefixes.iter().filter(|(local, _)| is_partly_below(local));
         partial
             .map(|(_, remote)| format!("{remote}#"))
@@ -253,5 +254,21 @@ mod tests {
             assert_eq!(topics(text).may_loop, may_loop, "{text}");
         }
         assert!(Topics::of(&entry("from = ['a']\nsubscribe = ['$share/g/a']")).is_err());
+    }
+
+    #[test]
+    fn a_leading_wildcard_sends_to_dollar_topics_only_if_levels_move() {
+        for (from, subscribe, mapping, may_loop) in [
+            ("#", "$aws/down", "", false),
+            ("+/down", "$share/g/$aws/down", "", false),
+            ("$aws/up", "#", "", false),
+            ("$aws/#", "$aws/down", "", true),
+            ("+/up", "b/down", "prefixes = { '$aws/' = 'b/' }", false),
+            ("a/#", "$aws/down", "prefixes = { 'a/' = '' }", true),
+            ("$aws/#", "$aws/down", "topic = '${topic}'", true),
+        ] {
+            let text = format!("from = ['{from}']\nsubscribe = ['{subscribe}']\n{mapping}");
+            assert_eq!(topics(&text).may_loop, may_loop, "{text}");
+        }
     }
 }
