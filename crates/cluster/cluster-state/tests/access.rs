@@ -185,6 +185,23 @@ fn one_value_of_a_full_list_changes_one_record_and_one_user() {
 }
 
 #[test]
+fn values_are_counted_for_the_users_of_one_prefix() {
+    let mut meta = Meta::new();
+    for (user, count) in [("a.anna", 1), ("b.ben", 2), ("b.bo", 4), ("bc.cy", 8)] {
+        assert!(change_at(
+            &mut meta,
+            count as u64,
+            values(user, "pumps", 0..count, 0..0)
+        ));
+    }
+    let claims = meta.state.access().claims();
+    assert_eq!(
+        ["a.", "b.", "c."].map(|prefix| claims.count_below(prefix)),
+        [1, 6, 0]
+    );
+}
+
+#[test]
 fn a_value_keeps_its_time_and_an_empty_claim_stays() {
     let mut meta = Meta::new();
     assert!(!change_at(&mut meta, 1, values("anna", "pumps", 0..0, 0..1)));

@@ -31,6 +31,13 @@ impl Claims {
         self.by_user.get(user).map_or(&[], |claims| claims)
     }
 
+    /// Number of the values of all users whose names extend `prefix`.
+    pub fn count_below(&self, prefix: &str) -> usize {
+        let later = self.by_user.range::<str, _>((Excluded(prefix), Unbounded));
+        let own = later.take_while(|(user, _)| user.starts_with(prefix));
+        own.flat_map(|(_, claims)| claims).map(ClaimValues::count).sum()
+    }
+
     /// The users that have a value and whose names sort after `user`, in order.
     pub fn holders<'a>(
         &'a self,

@@ -159,10 +159,8 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
     scope.check_groups(&operator, replaces_groups || adds_or_removes || changes_claims)?;
     let prefix = scope.user_prefix(&operator)?;
     if !prefix.is_empty() && user.given_count() > 0 {
-        let stored: usize = operator.cluster().read_access(|state| {
-            let claims = users_after(state, &prefix, "").flat_map(|(name, _)| state.claims().of(name));
-            claims.map(ClaimValues::count).sum()
-        });
+        let cluster = operator.cluster();
+        let stored = cluster.read_access(|state| state.claims().count_below(&prefix));
         let what = format!("give a tenant's users more than {TENANT_VALUES_MAX} values of claims");
         scope.forbid(stored + user.given_count() > TENANT_VALUES_MAX, &what)?;
     }
