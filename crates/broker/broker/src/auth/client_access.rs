@@ -102,7 +102,8 @@ impl ClientAccess {
 
     /// Whether a message was stored before the client got the value that allows its topic.
     pub(crate) fn is_before_value(&self, topic: &TopicName, stored_at_ms: u64) -> bool {
-        let Some(rules) = self.permissions.as_ref().filter(|_| self.judges_each) else {
+        let has_lookups = self.judges_each && self.has_lookups();
+        let Some(rules) = self.permissions.as_ref().filter(|_| has_lookups) else {
             return false;
         };
         let then = rules.receive_from(topic, stored_at_ms);
