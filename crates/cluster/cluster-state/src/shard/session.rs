@@ -434,7 +434,7 @@ impl Sessions {
     }
 
     pub(crate) fn set_user(&mut self, id: SessionId, user: &str) {
-        if let Some((client, session)) = self.get_mut(id) {
+        if let Some((client, session)) = self.get_mut(id).filter(|(_, session)| &*session.user != user) {
             let client = Arc::clone(client);
             let previous = std::mem::replace(&mut session.user, user.into());
             self.count_user(&client, &previous, -1);
