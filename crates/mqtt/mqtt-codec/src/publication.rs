@@ -216,9 +216,16 @@ impl Publication {
     /// Whether it has a user property of this name.
     #[inline]
     pub fn has_user_property(&self, name: &str) -> bool {
-        self.properties.len() > name.len()
-            && self
-                .has_property(|property| matches!(property, Property::UserProperty(own, _) if *own == name))
+        self.properties.len() > name.len() && self.user_property(name).is_some()
+    }
+
+    /// The value of the first user property of this name.
+    pub fn user_property(&self, name: &str) -> Option<&str> {
+        let mut reader = Reader::new(&self.properties);
+        std::iter::from_fn(|| read_checked(&mut reader)).find_map(|property| match property {
+            Property::UserProperty(own, value) if own == name => Some(value),
+            _ => None,
+        })
     }
 
     fn has_response_topic(&self) -> bool {

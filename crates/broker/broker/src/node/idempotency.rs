@@ -99,13 +99,6 @@ impl KeyUse {
     }
 }
 
-/// The value of a message's user property with the key.
-pub(crate) fn key_in(publication: &Publication) -> Option<String> {
-    let mut pairs = publication.properties().user_properties.into_iter();
-    let (_, key) = pairs.find(|(name, _)| name == KEY_PROPERTY)?;
-    Some(key.to_string())
-}
-
 /// A completed message with a key, and its form for the log.
 pub(crate) struct KeyedMessage {
     pub(crate) key: Box<KeyUse>,

@@ -68,10 +68,7 @@ impl TrackedTopics {
 }
 
 pub(crate) fn id_of(publication: &Publication) -> Option<String> {
-    let mut pairs = publication.properties().user_properties.into_iter();
-    pairs
-        .find(|(name, _)| name == ID_PROPERTY)
-        .map(|(_, id)| id.to_string())
+    publication.user_property(ID_PROPERTY).map(str::to_owned)
 }
 
 /// Whether a tracked message is reported as dropped if no subscription matches. A retained one is

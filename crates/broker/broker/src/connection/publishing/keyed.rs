@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::{PendingPublish, Publishing};
 use crate::connection::Client;
-use crate::node::idempotency::{IdempotencyKey, KeyUse, KeyedMessage, key_in};
+use crate::node::idempotency::{IdempotencyKey, KEY_PROPERTY, KeyUse, KeyedMessage};
 use crate::routing::distribute::RoutingResult;
 use crate::routing::mailbox::LiveMessage;
 
@@ -27,7 +27,7 @@ pub(super) fn key_of(client: &Client, message: &LiveMessage) -> Option<Box<KeyUs
             Some(user) => format!("user:{user}"),
             None => format!("client:{}", principal.client_id),
         },
-        text: key_in(&message.publication)?,
+        text: message.publication.user_property(KEY_PROPERTY)?.to_owned(),
     };
     Some(KeyUse::new(key, message))
 }
