@@ -89,7 +89,7 @@ impl KeyUse {
             publication.topic().as_str().as_bytes(),
             &[message.qos as u8, u8::from(message.retain)],
             &compared.properties_wire(),
-            &publication.payload(),
+            publication.payload_slice(),
         ]);
         Box::new(Self {
             key,
@@ -124,18 +124,17 @@ impl Node {
 
     /// Publishes messages of one sender in their order, and waits for all their destinations.
     pub(crate) async fn publish_once(&self, user: &str, mut messages: Vec<KeyedMessage>) -> Vec<KeyedReply> {
-        let Some(shard) = messages
-            .first()
-            .map(|first| self.shard_of_key(&first.key.key.hash()))
-        else {
+        let Some(first) = messages.first() else {
             return Vec::new();
         };
+        let shard = self.shard_of_key(&first.key.key.hash());
+        let user = cluster::shown_user(user);
         let topics = messages.iter().map(|one| one.message.publication.topic().clone());
         let routes = look_up(&self.dispatcher, Vec::from_iter(topics)).await;
         let mut commands = Vec::new();
         for one in &mut messages {
             let route = routes.get(one.message.publication.topic());
-            commands.push(self.command_for(one, user, route.is_none_or(|route| !route.is_empty())));
+            commands.push(self.command_for(one, &user, route.is_none_or(|route| !route.is_empty())));
         }
         let shards = self.cluster.shards();
         let answers = match shards.request_batch(shard, commands).await {
@@ -161,7 +160,7 @@ impl Node {
     fn command_for(&self, one: &mut KeyedMessage, user: &str, matched: bool) -> ShardCommand {
         let KeyedMessage { key, message, stored } = one;
         let is_tracked = self.dispatcher.tracked.covers(message);
-        let id = id_of(&message.publication).filter(|_| is_tracked);
+        let id = is_tracked.then(|| id_of(&message.publication)).flatten();
         let timer = message.timer.as_ref().map(|timer| timer.id.clone());
         let record = KeyRecord {
             content: key.content,
@@ -174,7 +173,7 @@ impl Node {
         key.admitted = key.admitted.and_then(|()| self.admit_key(message));
         if key.admitted.is_ok() && !key.key.text.is_empty() {
             command.publication = Some(std::mem::take(stored));
-            command.user = cluster::shown_user(user).into_owned();
+            user.clone_into(&mut command.user);
         } else {
             command.keys_max = 0;
         }
