@@ -124,11 +124,9 @@ impl ShardState {
     pub fn key_copies(&self, after: &[u8], max: usize) -> Vec<KeyCopy> {
         let start = Key::try_from(after).map_or(Bound::Unbounded, Bound::Excluded);
         let keys = self.keys.records.range::<Key, _>((start, Bound::Unbounded));
-        let copies = keys.filter_map(|(key, _)| {
-            let record = self
-                .keys
-                .get(key)
-                .filter(|one| !self.outbox.contains(one.outbox_number))?;
+        let copies = keys.filter_map(|(key, encoded)| {
+            let record = KeyRecord::decode(&**encoded).ok();
+            let record = record.filter(|one| !self.outbox.contains(one.outbox_number))?;
             Some(KeyCopy {
                 key: key.to_vec().into(),
                 record: Some(record),
