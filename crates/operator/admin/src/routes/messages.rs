@@ -118,7 +118,7 @@ pub(crate) async fn delete_retained(
 ) -> Result<Warned<NoContent>, AdminError> {
     scope.check_topic(&topic)?;
     let operator = this.ready()?;
-    if find_retained(&operator, &topic).await?.is_none() && if_tag.is_none() {
+    if if_tag.is_none() && find_retained(&operator, &topic).await?.is_none() {
         let warning = nothing_matches(&operator, &this.config, &topic).await;
         return Ok(Warned(vec![warning], NoContent));
     }
