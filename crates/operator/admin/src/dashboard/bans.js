@@ -4,7 +4,7 @@ import { ask, newestOnly, upload } from './api.js';
 import { dialog } from './dialog.js';
 import { dateAndTime, expiry } from './format.js';
 import { connectedTo, Harm } from './harm.js';
-import { List } from './list.js';
+import { List, TYPING_PAUSE_MS } from './list.js';
 import { mayWrite } from './live.js';
 import { Seen } from './seen.js';
 import { exportFile, importFile } from './transfer.js';
@@ -30,8 +30,6 @@ const UNITS = [
   [86400, 'days'],
   [0, 'permanent'],
 ];
-
-const TYPING_PAUSE_MS = 250;
 
 export function bans(page, query) {
   const change = (action, ban) => () => action(ban).then((done) => done && list.reload());

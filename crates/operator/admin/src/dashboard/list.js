@@ -7,7 +7,7 @@ import { whole } from './format.js';
 import { button, empty, prose, table } from './widgets.js';
 
 const PAGE = 50;
-const TYPING_PAUSE_MS = 250;
+export const TYPING_PAUSE_MS = 250;
 const REFRESH_MS = 3000;
 /// Maximum number of requests for one page. A search may return few items with each.
 const REQUESTS_MAX = 50;
