@@ -10,12 +10,13 @@ use hash_maps::HashMap;
 use parking_lot::RwLock;
 
 /// A named set of values, each with the cluster's time at which it was given. Clones share the
-/// set, and only they are equal.
+/// set. Only they are equal, unless the values are [fixed](Self::fixed).
 #[derive(Clone)]
 pub struct ClaimValues(Arc<Shared>);
 
 struct Shared {
     name: Box<str>,
+    is_fixed: bool,
     since_ms: RwLock<HashMap<Box<str>, u64>>,
 }
 
@@ -24,7 +25,18 @@ impl ClaimValues {
     pub fn new(name: &str) -> Self {
         Self(Arc::new(Shared {
             name: name.into(),
+            is_fixed: false,
             since_ms: RwLock::default(),
+        }))
+    }
+
+    /// Creates a claim whose values never change, such as a token's. It equals another fixed claim
+    /// with the same name and values.
+    pub fn fixed<'a>(name: &str, values: impl IntoIterator<Item = &'a str>) -> Self {
+        Self(Arc::new(Shared {
+            name: name.into(),
+            is_fixed: true,
+            since_ms: RwLock::new(values.into_iter().map(|value| (value.into(), 0)).collect()),
         }))
     }
 
@@ -66,7 +78,9 @@ impl ClaimValues {
 
 impl PartialEq for ClaimValues {
     fn eq(&self, other: &Self) -> bool {
+        let are_comparable = self.0.is_fixed && other.0.is_fixed && self.name() == other.name();
         Arc::ptr_eq(&self.0, &other.0)
+            || (are_comparable && *self.0.since_ms.read() == *other.0.since_ms.read())
     }
 }
 

@@ -247,6 +247,22 @@ mod tests {
     }
 
     #[test]
+    fn permissions_are_equal_with_the_same_long_list_but_not_with_another_stored_claim() {
+        let of = |client: &Principal| permissions("allow all pumps/${claim.pumps}/#", client);
+        let mut anna = anna();
+        let values = (0..1000).map(|number| number.to_string());
+        anna.claims.insert("pumps".to_owned(), values.collect());
+        let first = of(&anna);
+        assert_eq!(of(&anna), first);
+        anna.claims.get_mut("pumps").unwrap().pop();
+        assert_ne!(of(&anna), first);
+        anna.stored_claims = [stored("pumps", &["7"])].into();
+        let first = of(&anna);
+        anna.stored_claims = [stored("pumps", &["7"])].into();
+        assert_ne!(of(&anna), first, "only the new claim gets later changes");
+    }
+
+    #[test]
     fn a_stored_claim_applies_in_a_first_level_that_begins_with_a_dollar() {
         let mut anna = anna();
         anna.stored_claims = [stored("x", &["1"])].into();

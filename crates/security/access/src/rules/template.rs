@@ -155,8 +155,8 @@ impl Template {
                 // The filter to be denied cannot be written, so a wider one is denied.
                 Filled::Unfit => {
                     if let Some(prefix) = dollar {
-                        let (claim, place) = (ClaimValues::new(""), Place::Prefix(prefix.to_owned()));
-                        claim.insert(prefix, 0);
+                        let claim = ClaimValues::fixed("", [prefix]);
+                        let place = Place::Prefix(prefix.to_owned());
                         lookups.push(Lookup { claim, place });
                         text.push_str("$/");
                     }
@@ -225,15 +225,14 @@ fn looked_up(
     if values.len() < 2 || choice.iter().any(|(chosen, _)| *chosen == name) {
         return None;
     }
-    let claim = ClaimValues::new(name);
-    for value in values {
-        if fits_level(value) {
-            claim.insert(value, 0);
-        } else if effect == Effect::Deny {
-            return None;
-        }
+    if effect == Effect::Deny && !values.iter().all(|value| fits_level(value)) {
+        return None;
     }
-    Some(claim)
+    let fitting = values
+        .iter()
+        .map(String::as_str)
+        .filter(|value| fits_level(value));
+    Some(ClaimValues::fixed(name, fitting))
 }
 
 fn fill_level(
