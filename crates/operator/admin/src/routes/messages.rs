@@ -21,7 +21,7 @@ use tracing::info;
 
 use super::conditions::{Condition, Tagged, etag};
 use super::message_view::message_view;
-use super::saved::{Lines, decode_content};
+use super::saved::{Lines, decode_content, properties_text};
 use super::tree::nothing_matches;
 use super::warned::Warned;
 use crate::access::{AccessWatch, Granted};
@@ -75,15 +75,17 @@ pub(crate) async fn retained(
         found.truncate(fits);
     }
     let next = found.last().filter(|_| more).map(|last| last.topic.clone());
-    let items = found
-        .iter()
-        .map(|one| retained_view(&operator, one, query.full))
-        .collect();
-    let mut page: Page<RetainedView> = this.page(&operator, items, next);
-    for one in &mut page.items {
-        // A backup needs the properties only once.
-        one.message.readable_properties.clear();
+    let shown_bytes = if query.full { usize::MAX } else { SHOWN_BYTES };
+    let mut items = Vec::new();
+    for one in &found {
+        let mut view = retained_view(&operator, one, Some(shown_bytes));
+        // A backup needs the properties only in their encoded form.
+        if query.full {
+            view.message.properties = properties_text(one);
+        }
+        items.push(view);
     }
+    let mut page: Page<RetainedView> = this.page(&operator, items, next);
     if found.is_empty() && query.after.is_empty() && !query.full && !matches!(filter, "" | "#") {
         page.notes
             .push(nothing_matches(&operator, &this.config, &filters[0]).await);
@@ -100,7 +102,7 @@ pub(crate) async fn retained_message(
     let operator = this.operator()?;
     let missing = || AdminError::NotFound(format!("topic `{topic}` has no retained message"));
     let message = find_retained(&operator, &topic).await?.ok_or_else(missing)?;
-    let view = retained_view(&operator, &message, true);
+    let view = retained_view(&operator, &message, None);
     Ok(Tagged(Some(view.etag.clone()), Json(view)))
 }
 
@@ -520,12 +522,12 @@ fn outcome_response(items: Vec<Outcome>) -> OutcomeResponse {
     (status, Extension(published), Json(Outcomes { items }))
 }
 
-pub(super) fn retained_view(operator: &Operator, message: &Publication, full: bool) -> RetainedView {
+pub(super) fn retained_view(operator: &Operator, stored: &Publication, shown: Option<usize>) -> RetainedView {
     RetainedView {
-        shard: u32::from(operator.cluster().shards().shard_of_topic(&message.topic)),
-        message: message_view(operator, message, (!full).then_some(SHOWN_BYTES)),
-        etag: etag(tag::of_retained(message)),
-        stored_at_ms: (message.retained_at_s != 0).then(|| u64::from(message.retained_at_s) * 1000),
+        shard: u32::from(operator.cluster().shards().shard_of_topic(&stored.topic)),
+        message: message_view(operator, stored, shown),
+        etag: etag(tag::of_retained(stored)),
+        stored_at_ms: (stored.retained_at_s != 0).then(|| u64::from(stored.retained_at_s) * 1000),
     }
 }
 

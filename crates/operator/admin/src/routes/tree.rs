@@ -5,7 +5,7 @@ use broker::config::Config;
 use broker::operator::Operator;
 use cluster::proto::{LevelEntry, LevelQuery, Publication};
 
-use super::messages::retained_view;
+use super::messages::{SHOWN_BYTES, retained_view};
 use crate::error::AdminError;
 use crate::http::{Json, Query, Reply, end_page};
 use crate::node::ThisNode;
@@ -95,7 +95,7 @@ fn first_entry(prefix: &str) -> LevelQuery {
 fn view(operator: &Operator, entry: LevelEntry) -> TreeEntry {
     let message = entry.message.map(|message| {
         let topic = entry.topic.clone();
-        let mut view = retained_view(operator, &Publication { topic, ..message }, false);
+        let mut view = retained_view(operator, &Publication { topic, ..message }, Some(SHOWN_BYTES));
         view.message.bytes = entry.payload_bytes;
         // The entry has only a part of the message, whose tag would never match.
         view.etag.clear();
