@@ -16,7 +16,7 @@ const NODES: usize = 5;
 const SHARDS: u16 = 4;
 const FLEET: usize = 500;
 
-fn options(seed: u64) -> Options {
+pub(crate) fn options(seed: u64) -> Options {
     Options {
         nodes: NODES,
         shards: SHARDS,
@@ -24,7 +24,7 @@ fn options(seed: u64) -> Options {
     }
 }
 
-fn ids(prefix: &str) -> impl Iterator<Item = String> {
+pub(crate) fn ids(prefix: &str) -> impl Iterator<Item = String> {
     let ids = (0u32..).map(move |number| format!("{prefix}-{number}"));
     ids.filter(|id| cluster::shard_of(id, SHARDS) == 0).take(FLEET)
 }
@@ -33,7 +33,7 @@ fn status(id: &str, state: &'static str) -> Message {
     Message::new(&format!("status/{id}"), state).qos(1).retain()
 }
 
-fn slow_disks(world: &World, sync_ms: u64) {
+pub(crate) fn slow_disks(world: &World, sync_ms: u64) {
     for node in world.nodes() {
         world.fault(Fault::SlowDisk(node, Some(Duration::from_millis(sync_ms))));
     }
@@ -55,7 +55,7 @@ async fn return_online() -> Result<Vec<Client>> {
     Ok(devices)
 }
 
-async fn subscriber(options: ConnectOptions, filter: &str, qos: u8) -> Result<Client> {
+pub(crate) async fn subscriber(options: ConnectOptions, filter: &str, qos: u8) -> Result<Client> {
     let mut client = connect_at_last(1, options).await?;
     client.subscribe(filter, qos).await?;
     Ok(client)
@@ -81,7 +81,7 @@ async fn all_are_online() -> Result<()> {
 }
 
 /// The log entries of the shards that have no sessions, only retained messages.
-fn entries(world: &World) -> u64 {
+pub(crate) fn entries(world: &World) -> u64 {
     let mut applied = [0; SHARDS as usize];
     for cluster in world.nodes().filter_map(|node| world.cluster(node)) {
         for (highest, shard) in applied.iter_mut().zip(cluster.ops().status().shards) {

@@ -22,6 +22,7 @@ mod late_wills;
 mod lost_entries;
 mod lost_shards;
 mod one_owner;
+mod outbox_bursts;
 mod pipelining;
 mod procedures;
 mod quick_restarts;

@@ -9,6 +9,7 @@
 //! it once. A message that needs a lost shard (one without a majority) stays behind, and unrelated
 //! ones overtake it.
 
+mod locked;
 mod overtaking;
 mod permission;
 mod refusals;
@@ -32,6 +33,7 @@ use crate::ops::observer::OutboxSignal;
 use crate::ops::{presence, receipt};
 use crate::routing::assignment::assign;
 use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
+use crate::routing::locked_batch::{self, BatchMessage, EarlierBatches};
 use crate::routing::message::{ZERO_EXPIRY_MS, from_stored, login_of};
 use crate::routing::outbox_dedup::OutboxId;
 use crate::routing::position::Position;
@@ -212,7 +214,17 @@ impl OutboxSender<'_> {
         // A chosen member without a session does not recognize a repetition.
         let may_mark_later =
             terms.role == RoundRole::Follows && !has_chosen && messages.iter().all(is_harmless_twice);
-        let path_of = |message: &OutboxMessage| Path::of(message, node.cluster.shards().count());
+        let lock = self.lock(&messages, terms).await;
+        // Under a lock, plain QoS 2 messages travel with the retained ones that they are among.
+        let path_of = |message: &OutboxMessage| {
+            let path = Path::of(message, node.cluster.shards().count());
+            let may_join = path != Path::Direct || message.publication.qos == 2;
+            if lock.is_some() && may_join {
+                Path::Locked
+            } else {
+                path
+            }
+        };
         let mut messages = messages.into_iter().peekable();
         loop {
             let mut stages = Stages::new(terms.is_unordered);
@@ -246,7 +258,7 @@ impl OutboxSender<'_> {
         let mut parts = Vec::new();
         for (path, part) in stage {
             let mut messages = Vec::new();
-            for message in part.messages {
+            for mut message in part.messages {
                 let keys = OrderKeys::of(&message);
                 if !self.overtaking.must_wait(keys)
                     && let Some(mut published) = published(self.node, &message)
@@ -261,6 +273,7 @@ impl OutboxSender<'_> {
                         gaps,
                     });
                     published.is_unordered = terms.is_unordered;
+                    message.publication.author = None;
                     messages.push((message.publication, published));
                     sent.push(keys);
                 }
@@ -364,12 +377,20 @@ async fn send(
         let messages = messages.into_iter().map(|(_, published)| published).collect();
         return distribute::publish(&node.dispatcher, lane, messages, role).await;
     }
+    if path == Path::Locked {
+        let unconfirmed = vec![RoutingResult::UNCONFIRMED; messages.len()];
+        let batch = messages.into_iter().map(|(stored, published)| BatchMessage {
+            stored: (stored.retain && published.share.is_none()).then_some(stored),
+            published,
+        });
+        let earlier = &mut EarlierBatches::default();
+        let results =
+            locked_batch::publish(&node.dispatcher, None, batch.collect(), RoundRole::Skips, earlier);
+        return results.await.unwrap_or(unconfirmed);
+    }
     let to_retained = |(stored, published)| RetainedPublish {
         may_sync_later: false,
-        stored: Publication {
-            author: None,
-            ..stored
-        },
+        stored,
         published,
         role: RoundRole::Skips,
     };

@@ -8,21 +8,24 @@
 //!
 //! A retained message is routed only after it is stored. Batches are routed in order, and a lock is
 //! held until the destinations of its batch and of all earlier batches have answered.
+//!
+//! A stage of an outbox (a shard's numbered messages) is such a batch too. It is routed whole or
+//! not at all, so that no message overtakes an earlier one that the outbox has to repeat.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::proto::{Publication, ShardCommand};
-use cluster::{RoundRole, ShardId, TopicLock, fault};
+use cluster::{ProposeError, RoundRole, ShardId, TopicLock, fault};
 use futures_util::future::OptionFuture;
 use mqtt_codec::QoS;
 use tokio::sync::oneshot;
 
-use crate::limits::decision::{Fault, Reply, is_failure};
+use crate::limits::decision::{Decision, Reply, is_failure};
 use crate::routing::dispatcher::Dispatcher;
 use crate::routing::distribute::{Distribution, PublishedMessage, RoutingResult, distribute};
 use crate::routing::lookup::look_up;
-use crate::routing::retained_order::{outcome, retain};
+use crate::routing::retained_order::{is_kept_out, outcome, retain};
 
 pub(crate) struct BatchMessage {
     /// The message as its shard stores it, if it is retained.
@@ -52,15 +55,16 @@ struct LockedBatch {
     under_way: Vec<(Vec<usize>, Distribution)>,
 }
 
+/// An outbox's messages do not count: they are always synced, and its stages keep QoS 0 in order.
 fn has_qos_0(published: &PublishedMessage) -> bool {
-    published.message.qos == QoS::AtMostOnce
+    published.message.qos == QoS::AtMostOnce && published.source.is_none()
 }
 
 /// Proposes the retained messages before it returns. A task does the rest, so stored messages are
-/// routed even if their publisher is gone.
+/// routed even if their publisher is gone. Without `lock`, the caller holds it.
 pub(crate) fn publish(
     dispatcher: &Arc<Dispatcher>,
-    lock: TopicLock,
+    lock: Option<TopicLock>,
     mut messages: Vec<BatchMessage>,
     role: RoundRole,
     earlier: &mut EarlierBatches,
@@ -100,37 +104,42 @@ pub(crate) fn publish(
     answered
 }
 
-/// Proposes the retained messages. The future returns the shards that failed, with the reasons.
+/// Proposes the retained messages. The future returns the indexes of those that must not be
+/// routed, with the reasons.
 fn store(
     dispatcher: &Dispatcher,
     messages: &mut [BatchMessage],
     role: RoundRole,
-) -> impl Future<Output = BTreeMap<ShardId, Reply>> + use<> {
+) -> impl Future<Output = BTreeMap<usize, Reply>> + use<> {
     let shards = dispatcher.cluster.shards();
-    let mut commands: BTreeMap<ShardId, Vec<ShardCommand>> = BTreeMap::new();
-    for message in messages {
-        if let Some(stored) = message.stored.take() {
-            let of_shard = commands.entry(shards.shard_of_topic(&stored.topic)).or_default();
-            of_shard.push(retain(shards.dated(stored), None, has_qos_0(&message.published)));
+    let mut commands: BTreeMap<ShardId, (Vec<usize>, Vec<ShardCommand>)> = BTreeMap::new();
+    for (place, BatchMessage { stored, published }) in messages.iter_mut().enumerate() {
+        if let Some(stored) = stored.take() {
+            let (places, of_shard) = commands.entry(shards.shard_of_topic(&stored.topic)).or_default();
+            places.push(place);
+            let stored = shards.dated(stored);
+            of_shard.push(retain(stored, published.source, has_qos_0(published)));
         }
     }
     let mut answers = Vec::new();
-    for (shard, commands) in commands {
+    for (shard, (places, commands)) in commands {
         let (done, answer) = oneshot::channel();
-        shards.propose_batch_as(
-            shard,
-            commands,
-            role,
-            Box::new(move |result| _ = done.send(outcome(&result))),
-        );
-        answers.push((shard, answer));
+        let done = move |result| _ = done.send(result);
+        shards.propose_batch_as(shard, commands, role, Box::new(done));
+        answers.push((places, answer));
     }
     async move {
         let mut failed = BTreeMap::new();
-        for (shard, answer) in answers {
-            let reply = answer.await.unwrap_or(Err(Fault::Unconfirmed));
-            if is_failure(reply) {
-                failed.insert(shard, reply);
+        for (places, answer) in answers {
+            let result = answer.await.unwrap_or(Err(ProposeError::Stopping));
+            let reply = outcome(&result);
+            let mut responses = result.iter().flatten();
+            for place in places {
+                if is_failure(reply) {
+                    failed.insert(place, reply);
+                } else if responses.next().is_some_and(is_kept_out) {
+                    failed.insert(place, Ok(Decision::NoSubscribers));
+                }
             }
         }
         failed
@@ -139,16 +148,13 @@ fn store(
 
 impl LockedBatch {
     /// Records the failures of retained messages that are not stored, and returns the others.
-    fn without_failed(&mut self, messages: Vec<BatchMessage>, failed: &BTreeMap<ShardId, Reply>) -> Placed {
-        let shards = self.dispatcher.cluster.shards();
+    fn without_failed(&mut self, messages: Vec<BatchMessage>, failed: &BTreeMap<usize, Reply>) -> Placed {
+        let has_fault = failed.values().any(Result::is_err);
         let mut placed = Vec::with_capacity(messages.len());
         for (place, BatchMessage { published, .. }) in messages.into_iter().enumerate() {
-            let topic = published.message.publication.topic().as_str();
-            if published.message.retain
-                && let Some(reply) = failed.get(&shards.shard_of_topic(topic))
-            {
+            if let Some(reply) = failed.get(&place) {
                 self.results[place] = RoutingResult::failed(*reply);
-            } else {
+            } else if !has_fault || published.source.is_none() {
                 placed.push((place, published));
             }
         }

@@ -320,7 +320,7 @@ pub(super) fn retain(
 }
 
 /// Whether the topic has kept the message that it had.
-fn is_kept_out(response: &ShardResponse) -> bool {
+pub(super) fn is_kept_out(response: &ShardResponse) -> bool {
     matches!(&response.response, Some(proto::shard_response::Response::Done(done)) if done.existed == [true])
 }
 

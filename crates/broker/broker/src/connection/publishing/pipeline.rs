@@ -211,7 +211,7 @@ impl Publishing {
         };
         let results = locked_batch::publish(
             &client.node.dispatcher,
-            lock,
+            Some(lock),
             batch,
             self.patience.role(),
             &mut pipeline.earlier,

@@ -24,6 +24,8 @@ pub(super) enum Path {
     Direct,
     /// The leader of this shard stores and routes it.
     Retained(ShardId),
+    /// This node routes it, and first stores it under a lock if it is retained.
+    Locked,
 }
 
 impl Path {

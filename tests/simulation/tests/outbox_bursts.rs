@@ -1,0 +1,96 @@
+//! Bursts of QoS 2 messages from persistent sessions, which pass through their shard's outbox. All
+//! sessions are in the first shard, which two of five nodes lack.
+
+use anyhow::{Context, Result, ensure};
+use harness::{Client, ConnectOptions, Message};
+use simulator::{Fault, World, connect_at_last, for_seed, for_seeds_up_to, run, wait_until};
+
+use crate::common::START;
+use crate::late_wills::{entries, ids, options, slow_disks, subscriber};
+
+const BURST: u64 = 500;
+
+fn persistent(prefix: &str) -> Result<ConnectOptions> {
+    Ok(ConnectOptions::v5(ids(prefix).next().context("an id")?).persistent())
+}
+
+/// Publishes to many topics. Every fifth message is not retained.
+async fn publish_states(gateway: &mut Client) -> Result<()> {
+    let state = |number: u64| {
+        let message = Message::new(&format!("state/{number}"), promises::payload_of(number)).qos(2);
+        if number.is_multiple_of(5) {
+            message
+        } else {
+            message.retain()
+        }
+    };
+    gateway.publish_pipelined((0..BURST).map(state)).await
+}
+
+/// Checks that the burst arrives once and in order, and that its retained messages are stored.
+async fn expect_states(office: &mut Client) -> Result<()> {
+    for expected in 0..BURST {
+        let number = promises::number_of(office.receive().await?.publication.payload_slice());
+        ensure!(number == Some(expected), "got {number:?} instead of {expected}");
+    }
+    let mut reader = subscriber(ConnectOptions::v5("reader"), "state/#", 0).await?;
+    for _ in 0..BURST * 4 / 5 {
+        ensure!(reader.receive().await.context("a retained message")?.retain);
+    }
+    let mut writer = connect_at_last(1, ConnectOptions::v5("writer")).await?;
+    writer.publish(Message::new("state/end", "end").qos(1)).await?;
+    let last = office.receive().await?.publication;
+    ensure!(last.payload_slice() == b"end", "{} came twice", last.topic());
+    Ok(())
+}
+
+#[test]
+fn a_retained_burst_shares_its_log_entries_and_keeps_its_order() {
+    for_seed(0, |seed| {
+        run(&options(seed), async |world| {
+            world.settled(START).await?;
+            let mut office = subscriber(persistent("office")?, "state/#", 1).await?;
+            let mut gateway = connect_at_last(2, persistent("gateway")?).await?;
+            slow_disks(&world, 20);
+            let before = entries(&world);
+            publish_states(&mut gateway).await?;
+            expect_states(&mut office).await?;
+            let used = entries(&world) - before;
+            ensure!(used <= BURST / 10, "{BURST} messages took {used} entries");
+            Ok(())
+        })
+    });
+}
+
+/// Crashes the leader of a shard while the outbox sends the burst.
+async fn crash_during_burst(world: &World, shard: usize) -> Result<()> {
+    world.settled(START).await?;
+    let office = subscriber(persistent("office")?, "state/#", 1).await?;
+    office.disconnect().await?;
+    let mut gateway = connect_at_last(2, persistent("gateway")?).await?;
+    slow_disks(world, 50);
+    publish_states(&mut gateway).await?;
+    let leads = |node: &usize| {
+        let cluster = world.cluster(*node).expect("all nodes run");
+        cluster.ops().status().shards[shard].leader == Some(cluster.node_id())
+    };
+    let leader = world.nodes().find(leads).context("a leader")?;
+    world.fault(Fault::Crash(leader));
+    wait_until("the node is off", START, || !world.is_running(leader)).await?;
+    world.fault(Fault::Restart(leader));
+    slow_disks(world, 1);
+    world.settled(START).await?;
+    expect_states(&mut connect_at_last(1, persistent("office")?).await?).await
+}
+
+#[test]
+fn a_retained_burst_arrives_once_and_in_order_although_a_leader_fails() {
+    let name = "a_retained_burst_arrives_once_and_in_order_although_a_leader_fails";
+    for_seeds_up_to(2, name, |seed| {
+        // The first shard has the outbox, and the second only stores retained messages.
+        let shard = seed as usize % 2;
+        run(&options(seed), async move |world| {
+            crash_during_burst(&world, shard).await
+        })
+    });
+}
