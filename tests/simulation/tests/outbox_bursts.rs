@@ -2,6 +2,7 @@
 //! sessions are in the first shard, which two of five nodes lack.
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
 use simulator::{Fault, World, connect_at_last, for_seed, for_seeds_up_to, run, wait_until};
 
@@ -9,6 +10,7 @@ use crate::common::START;
 use crate::late_wills::{entries, ids, options, slow_disks, subscriber};
 
 const BURST: u64 = 500;
+const GATEWAYS: u64 = 10;
 
 fn persistent(prefix: &str) -> Result<ConnectOptions> {
     Ok(ConnectOptions::v5(ids(prefix).next().context("an id")?).persistent())
@@ -91,6 +93,47 @@ fn a_retained_burst_arrives_once_and_in_order_although_a_leader_fails() {
         let shard = seed as usize % 2;
         run(&options(seed), async move |world| {
             crash_during_burst(&world, shard).await
+        })
+    });
+}
+
+/// Drops a device when the flood begins to arrive. Returns the number of messages before its will.
+async fn count_until_will(office: &mut Client, device: Client) -> Result<u64> {
+    office.receive().await?;
+    drop(device);
+    let mut count = 1;
+    while office.receive().await?.publication.payload_slice() != b"gone" {
+        count += 1;
+    }
+    Ok(count)
+}
+
+async fn flood_from_many_clients(world: &World, node: usize) -> Result<()> {
+    world.settled(START).await?;
+    let mut office = subscriber(ConnectOptions::v5("office"), "events", 0).await?;
+    let will = Message::new("events", "gone").qos(1);
+    let device = connect_at_last(node, persistent("device")?.will(will)).await?;
+    let gateways = ids("gateway").take(GATEWAYS as usize);
+    let gateways = gateways.map(|id| connect_at_last(node, ConnectOptions::v5(id).persistent()));
+    let mut gateways = try_join_all(gateways).await?;
+    slow_disks(world, 100);
+    let flood = try_join_all(gateways.iter_mut().map(|gateway| {
+        gateway.publish_pipelined((0..BURST).map(|_| Message::new("events", "report").qos(2)))
+    }));
+    let (_, count) = tokio::try_join!(biased; flood, count_until_will(&mut office, device))?;
+    ensure!(
+        count < GATEWAYS * BURST / 2,
+        "the will has waited for {count} messages"
+    );
+    Ok(())
+}
+
+#[test]
+fn a_will_passes_the_bursts_of_many_clients() {
+    for_seeds_up_to(1, "a_will_passes_the_bursts_of_many_clients", |seed| {
+        let node = 1 + seed as usize % 5;
+        run(&options(seed), async move |world| {
+            flood_from_many_clients(&world, node).await
         })
     });
 }

@@ -37,6 +37,7 @@ use std::time::Duration;
 use cluster_proto::{ShardId, StreamRecord};
 use cluster_state::shard_of;
 use storage::{GroupId, GroupLog, RaftLog};
+use tokio::sync::Semaphore;
 
 use crate::base::{NodeQueues, StartError, fault, simulation_env};
 use crate::local::LocalNode;
@@ -76,6 +77,8 @@ pub struct Shards {
     end_questions: Vec<NodeQueues<queue_end::EndQuestion>>,
     /// The tasks that wait until a shard has published a message of its outbox, by shard.
     outbox_waiters: Vec<Arc<outbox_waiters::OutboxWaiters>>,
+    /// The permits of this node's clients to release QoS 2 messages, by shard.
+    outbox_permits: Vec<Arc<Semaphore>>,
     queue_notices: queue_notices::QueueNotices,
     named_bodies: named_bodies::NamedBodies,
     retained_questions: NodeQueues<retained_questions::Question>,
@@ -107,6 +110,7 @@ impl Shards {
             meta: meta.clone(),
             end_questions: slots.iter().map(|_| NodeQueues::default()).collect(),
             outbox_waiters: slots.iter().map(|_| Arc::default()).collect(),
+            outbox_permits: slots.iter().map(|_| outbox::new_permits()).collect(),
             remote_queues: RemoteQueues::new(slots.len()),
             slots,
             log,

@@ -285,6 +285,7 @@ impl<S: Stream> Connection<S> {
                 self.publishing
                     .publish_or_refuse(&mut self.client, *publish, room)?
             }
+            Some(Answer::Permitted(id, permit)) => self.publishing.store_pubrel(&self.client, id, permit),
             Some(Answer::TokenChecked(judgement)) => self.access_handler().token_checked(*judgement)?,
             Some(Answer::Renewed(renewal, decisions)) => {
                 self.access_handler().renewed(*renewal, decisions)?;

@@ -8,7 +8,9 @@ use std::task::{Context, Poll};
 
 use cluster::SubscribeRoom;
 use futures_util::future::BoxFuture;
+use mqtt_codec::PacketId;
 use mqtt_session::Action;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::Client;
 use super::on_behalf::OnBehalf;
@@ -31,6 +33,8 @@ pub(super) enum Answer {
     CaughtUp(Box<Action>),
     /// A message has waited for room, or for other nodes to count what its quotas depend on.
     Prepared(Box<PendingPublish>, Result<(), NotStored>),
+    /// A PUBREL has waited for its turn at the outbox. It has no permit after a timeout.
+    Permitted(PacketId, Option<OwnedSemaphorePermit>),
     /// The login service has answered about a PUBLISH.
     Decided(Box<AskedPublish>),
     /// A renewed token was checked, or could not be.

@@ -254,7 +254,7 @@ impl<S: Stream> Connection<S> {
             Action::UnknownAlias(packet_id) => refuse_alias(client, packet_id),
             Action::BeyondLimit(packet_id, error) => refuse_beyond_limit(client, Some(packet_id), error)?,
             Action::Overrun(packet_id) => fail(client, Some(packet_id), "", Fault::Congested)?,
-            Action::Release(packet_id) => self.publishing.release(client, packet_id),
+            Action::Release(packet_id) => self.publishing.release(client, &mut self.operation, packet_id),
             Action::StorePubRec(sequence) => self.delivering.store_pubrec(client, sequence),
             Action::Refused(reason_code, shared) => refused(client, reason_code, shared),
             Action::Subscribe(request) => self.subscribe_with_next(request),

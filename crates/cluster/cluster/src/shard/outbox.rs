@@ -5,6 +5,9 @@
 //! mark may wait for the shard's next entry, and is *open* until then. For example, the leader
 //! sends 1 to 3, opens a mark and goes on with 4. If it fails now, its successor repeats 1 to 4.
 //!
+//! A node needs a *permit* to release a QoS 2 message into an outbox, and gets it back when that
+//! message is about to be sent. So a burst waits at its publishers, and not ahead of others' wills.
+//!
 //! Invariants:
 //! - A message is not returned while an earlier one of its publisher has an open mark.
 //! - A message has `is_first_attempt` only if no leader can have read it before.
@@ -13,7 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cluster_proto::{OutboxDone, OutboxGaps, ShardCommand, ShardId, shard_command::Command};
-use cluster_state::{MetaState, ShardState};
+use cluster_state::{MetaState, OUTBOX_BATCH_MAX, ShardState};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Shard, Shards, Slot, command};
 use crate::base::{OutboxMessage, ProposeError, fault};
@@ -21,8 +25,12 @@ use crate::time::{LONG_ROUND, RoundRole};
 
 /// Maximum number of messages whose mark may wait for the shard's next entry.
 const UNMARKED_MAX: u64 = 32;
+/// The permits of each node for each outbox.
+const PERMITS: usize = 2 * OUTBOX_BATCH_MAX;
+/// Permits return in groups, because a node without a replica has to ask for the outbox's progress.
+const PERMITS_PER_RETURN: usize = PERMITS / 8;
 
-/// This node's progress with an outbox, as its leader.
+/// This node's progress with an outbox.
 #[derive(Default)]
 pub(super) struct OutboxCursor {
     /// The last number that the open mark covers, or 0 if no mark is open.
@@ -31,9 +39,38 @@ pub(super) struct OutboxCursor {
     term: Option<u64>,
     /// The first number that no leader has read.
     unread_from: u64,
+    /// The permits of released messages that are too few to return yet.
+    used_permits: Vec<OwnedSemaphorePermit>,
+}
+
+pub(super) fn new_permits() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(PERMITS))
 }
 
 impl Shards {
+    /// The permits to release messages into an outbox. Waiting clients get them in turn.
+    pub fn outbox_permits(&self, shard: ShardId) -> Arc<Semaphore> {
+        Arc::clone(&self.outbox_permits[usize::from(shard)])
+    }
+
+    /// Returns a permit once the message with this number is in the outbox's first batch, or the
+    /// outbox has stalled. Messages that wait for a lost shard do not count.
+    pub fn return_permit(self: &Arc<Self>, shard: ShardId, number: u64, permit: OwnedSemaphorePermit) {
+        let slot = &self.slots[usize::from(shard)];
+        let mut cursor = slot.outbox.lock();
+        cursor.used_permits.push(permit);
+        if cursor.used_permits.len() < PERMITS_PER_RETURN {
+            return;
+        }
+        let permits = std::mem::take(&mut cursor.used_permits);
+        let (shards, slot) = (Arc::clone(self), Arc::clone(slot));
+        let before_batch = number.saturating_sub(OUTBOX_BATCH_MAX as u64);
+        tokio::spawn(async move {
+            shards.outbox_reached(&slot, before_batch).await;
+            drop(permits);
+        });
+    }
+
     /// Whether the shards let tenants take turns at waiting receipts and timers.
     pub fn takes_turns(&self) -> bool {
         self.meta.read(MetaState::has_tenants)

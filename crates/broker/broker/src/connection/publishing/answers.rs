@@ -6,20 +6,22 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use cluster::proto::Size;
 use config::DenyAction;
 use mqtt_codec::PacketId;
 use mqtt_session::ProtocolError;
 use smallvec::SmallVec;
-use tokio::time::Instant;
+use tokio::sync::OwnedSemaphorePermit as Permit;
+use tokio::time::{Instant, timeout};
 
 use super::authorization::author_of;
 use super::order::{UNRELEASED_BYTES_MAX, inbound_command, outbox_number, release_command};
 use super::{PendingPublish, Publishing};
 use crate::connection::client::Failure;
 use crate::connection::handle::SessionHandle;
-use crate::connection::{Client, End};
+use crate::connection::{Answer, Client, End, Operation};
 use crate::limits::decision::{Decision, Fault, NotStored, Reply, worse};
 use crate::limits::refusal::Limited;
 use crate::node::CONTROL_CHARACTERS;
@@ -29,6 +31,9 @@ use crate::routing::mailbox::Event;
 use crate::routing::publisher::Outgoing;
 use crate::routing::publisher::charge_routed;
 use crate::routing::untaken::{Fate, Forwarded, Untaken, Uptake, settle};
+
+/// A PUBREL goes on without a permit for the outbox after this time.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A publish that waits for several destinations, or for a shard to report that it has no receiver.
 pub(super) struct PartialAck {
@@ -242,23 +247,40 @@ impl Publishing {
         });
     }
 
-    /// Handles a PUBREL. A persistent session stores it before the PUBCOMP.
-    pub(crate) fn release(&mut self, client: &mut Client, packet_id: PacketId) {
+    /// Handles a PUBREL. A persistent session stores it before the PUBCOMP. While the shard's
+    /// outbox is behind, clients take turns with one PUBREL each.
+    pub(crate) fn release(&mut self, client: &mut Client, operation: &mut Operation, packet_id: PacketId) {
         if !client.session.is_durable() {
             return client.session.released(packet_id, &mut client.out);
         }
+        let permits = client.handle.shards().outbox_permits(client.handle.shard);
+        let permit = Arc::clone(&permits).try_acquire_owned().ok();
+        if permit.is_some() || self.work.is_ending {
+            return self.store_pubrel(client, packet_id, permit);
+        }
+        operation.start(async move {
+            let permit = timeout(PERMIT_TIMEOUT, permits.acquire_owned()).await;
+            Answer::Permitted(packet_id, permit.ok().and_then(Result::ok))
+        });
+    }
+
+    /// Moves a QoS 2 message to the outbox.
+    pub(crate) fn store_pubrel(&mut self, client: &Client, id: PacketId, permit: Option<Permit>) {
         // Messages that were received before the PUBREL are proposed first.
         self.flush(&client.handle);
-        self.order.note_released(packet_id);
-        let command = release_command(&client.handle, packet_id);
+        self.order.note_released(id);
+        let command = release_command(&client.handle, id);
         self.work.releases_under_way += 1;
         let released = Arc::clone(&self.released);
-        client
-            .handle
-            .propose(command, self.patience.role(), move |response| {
-                released.fetch_max(outbox_number(&response), Relaxed);
-                Event::Released(packet_id)
-            });
+        let handle = &client.handle;
+        let (shards, shard) = (Arc::clone(handle.shards()), handle.shard);
+        handle.propose(command, self.patience.role(), move |response| {
+            released.fetch_max(outbox_number(&response), Relaxed);
+            if let Some(permit) = permit {
+                shards.return_permit(shard, outbox_number(&response), permit);
+            }
+            Event::Released(id)
+        });
     }
 
     /// Answers a PUBREL that is stored.
