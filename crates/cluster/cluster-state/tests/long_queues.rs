@@ -81,21 +81,37 @@ fn a_search_for_expired_messages_takes_steps_and_continues_after_a_restart() {
     fill(&mut shard, STEP + 10, 0, Tracking::None);
     fill(&mut shard, STEP, expires_at_ms, Tracking::None);
 
-    assert_eq!(run_ticks(&mut shard, MINUTE_MS), [0]);
+    let first = run_ticks(&mut shard, MINUTE_MS);
+    assert!(matches!(first[..], [1..STEP]), "{first:?}");
     shard.restart();
-    assert_eq!(run_ticks(&mut shard, 1000), [STEP - 10, 10]);
+    assert_eq!(run_ticks(&mut shard, 1000), [STEP - first[0]]);
 }
 
 #[test]
-fn expired_messages_leave_a_long_queue_within_ten_minutes() {
+fn an_expired_message_leaves_a_long_queue_at_once() {
     let (mut shard, epoch) = subscribed();
     let expires_at_ms = shard.now_ms + MINUTE_MS;
     // The client is connected, so no message schedules a search.
     fill(&mut shard, 1, expires_at_ms, Tracking::None);
     fill(&mut shard, 70_000, 0, Tracking::None);
     leave(&mut shard, epoch, NEVER_S);
-    run_ticks(&mut shard, 10 * MINUTE_MS + 10_000);
-    assert_eq!(queued(&shard), 70_000);
+    assert_eq!(run_ticks(&mut shard, MINUTE_MS), [0, 1]);
+}
+
+#[test]
+fn each_expiry_in_a_long_queue_is_reported_on_time() {
+    let (mut shard, epoch) = subscribed();
+    leave(&mut shard, epoch, NEVER_S);
+    for delay_ms in [6000, 2000, 4000] {
+        fill(&mut shard, STEP, 0, Tracking::None);
+        let expires_at_ms = shard.now_ms + delay_ms;
+        fill(&mut shard, 1, expires_at_ms, Tracking::Outcome);
+    }
+    for _ in 0..3 {
+        shard.drain_outbox();
+        assert_eq!(run_ticks(&mut shard, 2000).iter().sum::<u64>(), 1);
+        assert!(shard.outbox().contains(&"c m Expired".to_owned()));
+    }
 }
 
 #[test]

@@ -337,6 +337,7 @@ impl ShardState {
             retain: options.retained || (publication.retain && retain_as_published),
             share: options.share,
             subscription_ids: &ids,
+            expires_at_ms: publication.expires_at_ms,
         };
         let (client, session) = self.sessions.get_mut(id)?;
         session.note_overdraft(size, !options.lacks_room(id));
@@ -383,11 +384,12 @@ impl ShardState {
 
     /// Schedules the search for expired messages, if the session is disconnected.
     pub(super) fn schedule_sweep(&mut self, id: SessionId, expires_at_ms: u64) {
+        let keeps_messages = self.keeps_messages();
         if let Some((client, session)) = self.sessions.get_mut(id)
             && !session.connected
             && expires_at_ms != 0
         {
-            let due_ms = sweep_after(session, expires_at_ms);
+            let due_ms = sweep_after(session, expires_at_ms, keeps_messages);
             if session.sweep.due_ms.is_none_or(|known| due_ms < known) {
                 self.deadlines.cancel(session.sweep.due_ms, Due::Sweep, client);
                 session.sweep.due_ms = Some(due_ms);

@@ -330,7 +330,7 @@ impl ShardState {
         if saved.is_late {
             command.sequence = session.queue.reserve_sequence();
         }
-        if !insert_restored(&mut session.queue, &command, saved.message, saved.size, missed) {
+        if !insert_restored(&mut session.queue, &command, &saved, missed) {
             return Ok(appended(0, 0));
         }
         if session.connected {
@@ -398,20 +398,15 @@ impl StoredSession {
 }
 
 /// Adds a restored delivery behind its gap. Returns false if its number is too high or in use.
-fn insert_restored(
-    queue: &mut Queue,
-    command: &RestoreMessage,
-    message: MessageId,
-    size: u64,
-    missed: u64,
-) -> bool {
+fn insert_restored(queue: &mut Queue, command: &RestoreMessage, saved: &SavedDelivery, missed: u64) -> bool {
     let delivery = DeliveryOptions {
         qos: command.qos as u8,
         retain: command.retain,
         share: Some(command.share_filter.as_str()).filter(|share| !share.is_empty()),
         subscription_ids: &command.subscription_ids,
+        expires_at_ms: saved.expires_at_ms,
     };
-    if !queue.insert_restored(command.sequence, message, size, &delivery) {
+    if !queue.insert_restored(command.sequence, saved.message, saved.size, &delivery) {
         return false;
     }
     if command.received {

@@ -402,9 +402,8 @@ impl ShardState {
         let messages_before = session.queue.len();
         let bytes_before = session.queue.bytes();
         let refer = |message| {
-            messages
-                .add_reference(message)
-                .then(|| messages.get(message).map_or(0, |stored| stored.size))
+            messages.add_reference(message);
+            messages.get(message).copied()
         };
         session
             .queue

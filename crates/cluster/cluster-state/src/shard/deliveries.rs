@@ -3,6 +3,7 @@
 //! memory.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use cluster_proto::{QueueChunk, Tracking};
@@ -13,6 +14,8 @@ use super::rising::shrink;
 /// Sequence numbers in one chunk. Each chunk is also one checkpoint record, so a change at the end
 /// of a long queue does not rewrite all of it.
 pub(crate) const CHUNK: u64 = 256;
+
+const NEVER_MS: u64 = u64::MAX;
 
 /// The number of low bits that hold the offset or the flags in the fields of `QueuedDelivery`.
 const LOW_BITS: u32 = 8;
@@ -147,6 +150,13 @@ struct Chunk {
     /// The union of their flags, which lets a search skip the chunk. It may also have flags of
     /// removed deliveries.
     flags: u32,
+    /// The earliest expiry among them. A removal sets it to 0, until a search reads the chunk.
+    expires_at_ms: u64,
+}
+
+/// An expiry time in which 0, for never, sorts last.
+fn or_never(expires_at_ms: u64) -> u64 {
+    NonZeroU64::new(expires_at_ms).map_or(NEVER_MS, NonZeroU64::get)
 }
 
 impl Chunk {
@@ -196,6 +206,26 @@ impl Deliveries {
             .filter(move |chunk| chunk.flags & flags != 0)
             .flat_map(move |chunk| chunk.from(start.saturating_sub(chunk.number * CHUNK)))
             .filter(move |(sequence, delivery)| *sequence < end && delivery.command_and_flags & flags != 0)
+    }
+
+    /// The sequence numbers and the exact earliest expiry of each chunk that has one. It reads only
+    /// the first chunk, and those with a removal since the last call. `from` must never decrease.
+    pub(crate) fn expiries(
+        &mut self,
+        from: u64,
+        expiry_of: impl Fn(MessageId) -> u64,
+    ) -> impl Iterator<Item = (Range<u64>, u64)> {
+        let (Ok(place) | Err(place)) = self.find(from / CHUNK);
+        self.chunks.range_mut(place..).filter_map(move |chunk| {
+            let first = chunk.number * CHUNK;
+            if from > first || chunk.expires_at_ms == 0 {
+                let rest = chunk.from(from.saturating_sub(first));
+                let times = rest.map(|(_, delivery)| or_never(expiry_of(delivery.message())));
+                let earliest_ms = times.min().unwrap_or(NEVER_MS);
+                chunk.expires_at_ms = earliest_ms;
+            }
+            (chunk.expires_at_ms != NEVER_MS).then_some((from.max(first)..first + CHUNK, chunk.expires_at_ms))
+        })
     }
 
     /// Changes the tracking of a delivery. Returns the previous one.
@@ -249,7 +279,7 @@ impl Deliveries {
     }
 
     /// Adds a delivery. Returns false and changes nothing if the sequence number is in use.
-    pub(crate) fn insert(&mut self, sequence: u64, mut delivery: QueuedDelivery) -> bool {
+    pub(crate) fn insert(&mut self, sequence: u64, mut delivery: QueuedDelivery, expires_at_ms: u64) -> bool {
         let (number, offset) = (sequence / CHUNK, sequence % CHUNK);
         let place = self.find(number).unwrap_or_else(|place| {
             if self.chunks.is_empty() {
@@ -263,6 +293,7 @@ impl Deliveries {
                     number,
                     deliveries,
                     flags: 0,
+                    expires_at_ms: NEVER_MS,
                 },
             );
             place
@@ -274,6 +305,7 @@ impl Deliveries {
         delivery.index_and_offset = delivery.index_and_offset / CHUNK * CHUNK + offset;
         chunk.deliveries.insert(place, delivery);
         chunk.flags |= delivery.command_and_flags;
+        chunk.expires_at_ms = chunk.expires_at_ms.min(or_never(expires_at_ms));
         self.len += 1;
         true
     }
@@ -283,6 +315,7 @@ impl Deliveries {
         let chunk = self.chunks.get_mut(place)?;
         let within = chunk.find(sequence % CHUNK).ok()?;
         let removed = chunk.deliveries.remove(within)?;
+        chunk.expires_at_ms = 0;
         self.len -= 1;
         shrink(&mut chunk.deliveries);
         if chunk.deliveries.is_empty() {
@@ -315,6 +348,7 @@ fn find<T>(list: &VecDeque<T>, number: u64, number_of: impl Fn(&T) -> u64) -> Re
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
@@ -336,7 +370,7 @@ mod tests {
     fn a_long_queue_takes_at_most_17_bytes_per_delivery() {
         let mut deliveries = Deliveries::default();
         for sequence in 0..100_000 {
-            assert!(deliveries.insert(sequence, delivery(sequence)));
+            assert!(deliveries.insert(sequence, delivery(sequence), 0));
         }
         assert!(reserved(&deliveries) <= 17 * 100_000, "{}", reserved(&deliveries));
     }
@@ -345,7 +379,7 @@ mod tests {
     fn removing_deliveries_frees_memory() {
         let mut deliveries = Deliveries::default();
         for sequence in 0..100_000 {
-            deliveries.insert(sequence, delivery(sequence));
+            deliveries.insert(sequence, delivery(sequence), 0);
         }
         for sequence in (0..100_000).filter(|sequence| sequence % CHUNK != 7) {
             deliveries.remove(sequence);
@@ -363,7 +397,7 @@ mod tests {
     fn a_search_reads_only_the_chunks_that_have_the_flag() {
         let mut deliveries = Deliveries::default();
         for sequence in 0..10 * CHUNK {
-            deliveries.insert(sequence, delivery(sequence));
+            deliveries.insert(sequence, delivery(sequence), 0);
             deliveries.set_tracking(sequence, Tracking::OutcomeAndWaiting);
             if sequence != 1000 {
                 deliveries.set_tracking(sequence, Tracking::Outcome);
@@ -379,6 +413,33 @@ mod tests {
     }
 
     #[test]
+    fn finding_the_next_expiry_reads_only_the_chunk_of_the_last_removal() {
+        const COUNT: u64 = 100 * CHUNK;
+        let orders: [fn(u64) -> u64; 3] = [
+            |index| 1 + index,
+            |index| COUNT - index,
+            |index| 1 + index * 7919 % COUNT,
+        ];
+        for expiry in orders {
+            let mut deliveries = Deliveries::default();
+            for sequence in 0..COUNT {
+                deliveries.insert(sequence, delivery(sequence), expiry(sequence));
+            }
+            for now_ms in 1..50 {
+                let reads = Cell::new(0);
+                let chunks = deliveries.expiries(0, |message| {
+                    reads.set(reads.get() + 1);
+                    expiry(message.index)
+                });
+                let (mut sequences, next_ms) = chunks.min_by_key(|(_, at_ms)| *at_ms).unwrap();
+                assert_eq!(next_ms, now_ms);
+                assert!(reads.get() < CHUNK, "{} reads", reads.get());
+                deliveries.remove(sequences.find(|sequence| expiry(*sequence) == now_ms).unwrap());
+            }
+        }
+    }
+
+    #[test]
     fn ids_that_do_not_fit_are_detected() {
         let can = |index, command| can_store(MessageId { index, command });
         assert!(can((1 << 56) - 1, (1 << 24) - 1));
@@ -387,6 +448,29 @@ mod tests {
 
     proptest! {
         #[test]
+        fn expiries_are_those_of_a_restored_replica(
+            steps in prop::collection::vec((0..3_u8, 0..8_u64, 0..4_u64, 0..30_u64), 1..200),
+        ) {
+            let expiry_of = |message: MessageId| message.index;
+            let mut deliveries = Deliveries::default();
+            for (step, (action, chunk, offset, time_ms)) in steps.into_iter().enumerate() {
+                let sequence = chunk * CHUNK + offset;
+                if action == 0 {
+                    deliveries.remove(sequence);
+                } else {
+                    deliveries.insert(sequence, delivery(time_ms), time_ms);
+                }
+                let mut restored = Deliveries::default();
+                for (sequence, delivery) in deliveries.from(0) {
+                    restored.insert(sequence, delivery, expiry_of(delivery.message()));
+                }
+                let from = step as u64 / 40 * CHUNK + step as u64 % 40 / 10;
+                let found = Vec::from_iter(deliveries.expiries(from, expiry_of));
+                prop_assert_eq!(found, Vec::from_iter(restored.expiries(from, expiry_of)));
+            }
+        }
+
+        #[test]
         fn behaves_like_a_map_by_sequence(steps in prop::collection::vec((any::<bool>(), 0..1500_u64, 0..9_u64), 1..400)) {
             let mut deliveries = Deliveries::default();
             let mut model = BTreeMap::new();
@@ -394,7 +478,7 @@ mod tests {
                 for sequence in first..first + run {
                     if insert {
                         let is_new = !model.contains_key(&sequence);
-                        prop_assert_eq!(deliveries.insert(sequence, delivery(first)), is_new);
+                        prop_assert_eq!(deliveries.insert(sequence, delivery(first), 0), is_new);
                         model.entry(sequence).or_insert(first);
                     } else {
                         let removed = deliveries.remove(sequence).map(|delivery| delivery.message().index);

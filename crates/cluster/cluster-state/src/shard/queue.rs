@@ -14,6 +14,7 @@ use prost::Message;
 
 use super::MessageId;
 use super::deliveries::{ANY, CHUNK, Deliveries, FROM_SHARE, OWN_WAITING, QueuedDelivery, TRACKING};
+use super::messages::{MessageInfo, Messages};
 use super::record;
 use crate::encoding::Changes;
 
@@ -30,6 +31,8 @@ pub(crate) struct DeliveryOptions<'a> {
     /// The shared subscription that selected the session.
     pub(crate) share: Option<&'a str>,
     pub(crate) subscription_ids: &'a [u32],
+    /// The expiry of the stored message, or 0 if it has none.
+    pub(crate) expires_at_ms: u64,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -206,9 +209,21 @@ impl Queue {
         self.deliveries.from(sequence)
     }
 
+    /// The chunks of unsent deliveries that can expire: their sequence numbers and earliest expiry.
+    pub(crate) fn expiries(&mut self, messages: &Messages) -> impl Iterator<Item = (Range<u64>, u64)> {
+        let expiry_of = move |message| messages.get(message).map_or(0, |stored| stored.expires_at_ms);
+        self.deliveries.expiries(self.sent_before, expiry_of)
+    }
+
+    /// The deliveries in a range.
+    pub(crate) fn within(&self, sequences: Range<u64>) -> impl Iterator<Item = (u64, QueuedDelivery)> {
+        self.deliveries.with_flags(ANY, sequences)
+    }
+
     pub(crate) fn push(&mut self, message: MessageId, size: u64, options: &DeliveryOptions<'_>) {
         let delivery = self.delivery(message, options);
-        self.deliveries.insert(self.next_sequence, delivery);
+        self.deliveries
+            .insert(self.next_sequence, delivery, options.expires_at_ms);
         self.next_sequence += 1;
         self.bytes += size;
     }
@@ -232,7 +247,7 @@ impl Queue {
             return false;
         }
         let delivery = self.delivery(message, options);
-        self.deliveries.insert(sequence, delivery);
+        self.deliveries.insert(sequence, delivery, options.expires_at_ms);
         self.changed(sequence);
         self.bytes += size;
         true
@@ -464,12 +479,12 @@ impl Queue {
         (!record.offsets.is_empty()).then(|| record.encode_to_vec())
     }
 
-    /// Restores a chunk from a checkpoint. `size_of` returns the size of a known message.
+    /// Restores a chunk from a checkpoint. `info_of` describes a known message.
     pub(crate) fn restore_chunk(
         &mut self,
         chunk: u64,
         record: &QueueChunk,
-        mut size_of: impl FnMut(MessageId) -> Option<u64>,
+        mut info_of: impl FnMut(MessageId) -> Option<MessageInfo>,
     ) -> Result<(), &'static str> {
         let length = record.offsets.len();
         let lengths = [
@@ -484,15 +499,15 @@ impl Queue {
             let sequence = chunk * CHUNK + u64::from(*offset);
             let delivery =
                 QueuedDelivery::of_record(record, place).ok_or("the log index of a delivery is too large")?;
-            let size = size_of(delivery.message()).ok_or("the message of a delivery is missing")?;
+            let stored = info_of(delivery.message()).ok_or("the message of a delivery is missing")?;
             if u64::from(*offset) >= CHUNK || sequence >= self.next_sequence {
                 return Err("the sequence number of a delivery is higher than the last one assigned");
             }
-            if !self.deliveries.insert(sequence, delivery) {
+            if !self.deliveries.insert(sequence, delivery, stored.expires_at_ms) {
                 return Err("two deliveries have the same sequence number");
             }
             self.tracked += usize::from(delivery.is_tracked());
-            self.bytes += size;
+            self.bytes += stored.size;
             if let Some(missed @ 1..) = record.missed.get(place) {
                 let gaps = &mut self.shortage.get_or_insert_default().gaps;
                 *gaps.entry(sequence).or_default() += *missed;

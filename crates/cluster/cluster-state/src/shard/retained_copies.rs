@@ -45,6 +45,7 @@ impl ShardState {
                 retain: true,
                 share: None,
                 subscription_ids: &ids[..usize::from(subscription_id != 0)],
+                expires_at_ms: stored.expires_at_ms,
             };
             if let Some((_, session)) = self.sessions.get_mut(id) {
                 session.queue.push(message, stored.size, &delivery);

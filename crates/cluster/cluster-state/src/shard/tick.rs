@@ -7,28 +7,25 @@
 use cluster_proto::{ReceiptKind, ShardResponse, Tick};
 
 use super::deadlines::Due;
+use super::deliveries::CHUNK;
 use super::end::{STEP_MAX, Unfinished};
-use super::session::{SessionId, StoredSession, Sweep};
+use super::session::{SessionId, StoredSession};
 use super::{ApplyContext, DropReason, Effect, EndReason, ShardState, answer};
 
 /// Shortest interval between two searches for expired messages in a queue.
 const SWEEP_INTERVAL_MS: u64 = 1000;
-/// Addition to the interval for each queued message, so that long queues do not cost more per
-/// second than short ones.
+/// Addition to the interval for each queued message, in entries before `protocol::KEPT_MESSAGES`.
 const SWEEP_INTERVAL_PER_MESSAGE_MS: u64 = 10;
-/// Longest interval, so that expired messages do not hold the room of a long queue for hours.
-const SWEEP_INTERVAL_MAX_MS: u64 = 600_000;
 /// Pause between the steps of a search in a long queue. It is just below the leader's beat.
 const SWEEP_PAUSE_MS: u64 = 200;
 /// Number of messages whose check costs as much as ending an empty session.
 const MESSAGES_PER_SESSION: u64 = 64;
 
 /// Time of the next search for expired messages, if one expires at `expires_at_ms`.
-pub(super) fn sweep_after(session: &StoredSession, expires_at_ms: u64) -> u64 {
-    let mut interval_ms = SWEEP_INTERVAL_MS + SWEEP_INTERVAL_PER_MESSAGE_MS * session.queue.len();
-    // Only the rules of `protocol::KEPT_MESSAGES` set this time.
-    if session.left_at_ms != 0 {
-        interval_ms = interval_ms.min(SWEEP_INTERVAL_MAX_MS);
+pub(super) fn sweep_after(session: &StoredSession, expires_at_ms: u64, keeps_messages: bool) -> u64 {
+    let mut interval_ms = SWEEP_INTERVAL_MS;
+    if !keeps_messages {
+        interval_ms += SWEEP_INTERVAL_PER_MESSAGE_MS * session.queue.len();
     }
     expires_at_ms.max(session.sweep.last_ms.saturating_add(interval_ms))
 }
@@ -138,31 +135,25 @@ impl ShardState {
     /// Drops expired messages of a disconnected session. Messages that may have been sent are kept,
     /// because the client may expect them again. [MQTT-4.4.0-1]
     ///
-    /// A long queue is searched in steps. None of them knows the next expiry in the whole queue, so
-    /// another search always follows.
+    /// Only chunks with an expired message are read. If there are many, that takes several steps.
     fn sweep(&mut self, context: &ApplyContext, id: SessionId, effects: &mut Vec<Effect>) {
-        let Some(session) = self.sessions.get(id) else {
+        let chunks_max = self.step_max() / CHUNK as usize;
+        let keeps_messages = self.keeps_messages();
+        let Some((_, session)) = self.sessions.get_mut(id) else {
             return;
         };
+        let start = session.sweep.from;
+        let chunks = session.queue.expiries(&self.messages);
+        let due = chunks.filter(|(chunk, at_ms)| chunk.end > start && *at_ms <= context.now_ms);
+        let due = Vec::from_iter(due.take(chunks_max));
+        let from = due.get(chunks_max - 1).map_or(0, |(last, _)| last.end);
         let mut expired = Vec::new();
-        let mut next_ms = None;
-        let is_continued = session.sweep.from != 0;
-        let mut rest = session
-            .queue
-            .from(session.sweep.from.max(session.queue.sent_before()));
-        for (sequence, delivery) in rest.by_ref().take(self.step_max()) {
-            let Some(stored) = self.messages.get(delivery.message()) else {
-                continue;
-            };
-            if stored.is_expired(context.now_ms) {
+        for (sequence, delivery) in due.into_iter().flat_map(|(chunk, _)| session.queue.within(chunk)) {
+            let stored = self.messages.get(delivery.message());
+            if stored.is_some_and(|stored| stored.is_expired(context.now_ms)) {
                 expired.push((sequence, delivery.message()));
-            } else if stored.expires_at_ms != 0 {
-                next_ms =
-                    Some(next_ms.map_or(stored.expires_at_ms, |next: u64| next.min(stored.expires_at_ms)));
             }
         }
-        let from = rest.next().map_or(0, |(sequence, _)| sequence);
-        drop(rest);
         for (sequence, message) in &expired {
             self.finish(context, id, *sequence, *message, ReceiptKind::Expired, effects);
         }
@@ -170,18 +161,14 @@ impl ShardState {
         let Some((client, session)) = self.sessions.get_mut(id) else {
             return;
         };
-        let last_ms = if from == 0 { context.now_ms } else { 0 };
-        session.sweep = Sweep {
-            due_ms: None,
-            last_ms,
-            from,
-        };
+        session.sweep.from = from;
+        session.sweep.last_ms = if from == 0 { context.now_ms } else { 0 };
         session.sweep.due_ms = if from != 0 {
             Some(context.now_ms.saturating_add(SWEEP_PAUSE_MS))
-        } else if is_continued {
-            Some(sweep_after(session, 0).min(last_ms.saturating_add(SWEEP_INTERVAL_MAX_MS)))
         } else {
-            next_ms.map(|expires_at_ms| sweep_after(session, expires_at_ms))
+            let chunks = session.queue.expiries(&self.messages);
+            let next_ms = chunks.map(|(_, at_ms)| at_ms).min();
+            next_ms.map(|expires_at_ms| sweep_after(session, expires_at_ms, keeps_messages))
         };
         self.deadlines.set(session.sweep.due_ms, Due::Sweep, client);
         self.sessions.queue_changed(id);
