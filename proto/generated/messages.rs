@@ -6366,6 +6366,11 @@ pub struct TimerRecord {
     /// As in `Timer`. Since protocol 8.
     #[prost(fixed32, tag = "5")]
     pub tenant_key: u32,
+    /// The hashes of the publisher's user name and client id. 0: not known. Since protocol 10.
+    #[prost(fixed32, tag = "6")]
+    pub user_key: u32,
+    #[prost(fixed32, tag = "7")]
+    pub client_key: u32,
 }
 /// An event about a delivery.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,6 +30,8 @@ pub const IDEMPOTENCY_KEYS: u32 = 10;
 pub const CLIENT_KINDS: u32 = 10;
 /// Users have stored claims, and their timers an author.
 pub const STORED_CLAIMS: u32 = 10;
+/// A timer's record has the hashes of its user name and client id.
+pub const INDEXED_TIMERS: u32 = 10;
 /// An operator's change can depend on the tag of its object.
 pub const CONDITIONS: u32 = 10;
 

@@ -174,3 +174,49 @@ fn a_timer_without_a_message_or_an_id_is_malformed() {
         assert_eq!(reason(&response), Some(Reason::Malformed));
     }
 }
+
+/// Sets a timer of a client and its user.
+fn set_as(shard: &mut Shard, id: u128, client: &str, user: &str) {
+    let user = user.into();
+    let mut command = timer(
+        "later",
+        Timer {
+            user,
+            ..terms(id, 60)
+        },
+    );
+    command.publication.as_mut().unwrap().publisher = client.into();
+    shard.apply(Command::SetTimer(command));
+}
+
+/// The ids of all timers that a search for an author has to read, in pages of two.
+fn read_for(shard: &Shard, name: &str) -> Vec<u128> {
+    let mut ids = Vec::new();
+    let mut after = Vec::new();
+    for _ in 0..100 {
+        for timer in shard.state.timers_by(name, &after, 2) {
+            after = timer.place(true);
+            ids.push(u128::from_be_bytes(after[..].try_into().unwrap()));
+        }
+    }
+    ids
+}
+
+#[test]
+fn a_search_for_an_author_reads_only_its_timers_and_those_of_older_versions() {
+    let mut shard = Shard::new();
+    for id in 10..100 {
+        set_as(&mut shard, id, "pump", "ben");
+    }
+    for (id, client) in [(0, "door"), (2, "gate"), (3, "door"), (4, "anna"), (5, "door")] {
+        set_as(&mut shard, id, client, "anna");
+    }
+    set_as(&mut shard, 3, "pump", "ben");
+    shard.protocol = cluster_state::protocol::INDEXED_TIMERS - 1;
+    set_as(&mut shard, 1, "pump", "ben");
+    for _ in 0..2 {
+        assert_eq!(read_for(&shard, "anna"), [0, 1, 2, 4, 5]);
+        assert_eq!(read_for(&shard, "door"), [0, 1, 5]);
+        shard.restart();
+    }
+}

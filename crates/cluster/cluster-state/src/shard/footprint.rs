@@ -21,7 +21,7 @@ const SESSION: Size = Size::new(200, 700);
 const SUBSCRIPTION: Size = Size::new(50, 250);
 /// The memory of each level of a filter that no other filter has.
 const FILTER_LEVEL: Size = Size::new(0, 250);
-const TIMER: Size = Size::new(120, 250);
+const TIMER: Size = Size::new(130, 360);
 pub(super) const KEY: Size = Size::new(120, 250);
 /// A filter is the key of three records: its subscription, its announcement and its route. A
 /// checkpoint has to write each key again, as removed, before any space is free.

@@ -21,9 +21,14 @@ use super::tenant_key::TenantKey;
 use super::tenants::{OWNER_PREFIX, Tally};
 use super::{ApplyContext, Effect, MessageId, OutboxBody, Outcome, ShardState, answer, record};
 use crate::encoding::{Changes, RestoreError, fault};
+use crate::placement::key_of;
+use crate::protocol;
 
 /// The backlog of delivery receipts at which timers pause, since each may cause many more.
 const RECEIPTS_MAX: u64 = 250_000;
+
+/// The key of the author of a timer from before `protocol::INDEXED_TIMERS`.
+const UNKNOWN_AUTHOR: u32 = 0;
 
 type TimerId = [u8; 16];
 
@@ -76,6 +81,8 @@ struct StoredTimer {
     account: Arc<Account>,
     /// The tenant of its topic, if the command has named one.
     tenant: TenantKey,
+    /// The hashes of its publisher's user name and client id.
+    author: [u32; 2],
 }
 
 impl StoredTimer {
@@ -111,6 +118,8 @@ impl StoredTimer {
             owner: self.account.owner.clone(),
             retain: self.account.retain,
             tenant_key: self.tenant.0,
+            user_key: self.author[0],
+            client_key: self.author[1],
         }
         .encode_to_vec()
     }
@@ -120,6 +129,8 @@ impl StoredTimer {
 pub(crate) struct Timers {
     by_id: BTreeMap<TimerId, StoredTimer>,
     by_time: BTreeSet<PendingTimer>,
+    /// Each timer under both hashes of its author.
+    by_author: BTreeSet<(u32, TimerId)>,
     /// The timers up to `in_turns_to`, which moves on only while due timers wait for their turns.
     pub(crate) turns: fair_queue::FairQueue<TenantKey, PendingTimer>,
     in_turns_to: Option<PendingTimer>,
@@ -132,19 +143,25 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    fn insert(&mut self, timer: PendingTimer, account: Account, tenant: TenantKey, bytes: u64) {
+    fn insert(&mut self, id: TimerId, record: TimerRecord, bytes: u64) {
+        let account = Account {
+            owner: record.owner,
+            retain: record.retain,
+        };
         let account = match self.accounts.get_key_value(&account) {
             Some((known, _)) => Arc::clone(known),
             None => Arc::new(account),
         };
         self.change_amounts(&account, |amount| *amount = *amount + Amount { count: 1, bytes });
-        let PendingTimer { due_ms, message, id } = timer;
         let stored = StoredTimer {
-            due_ms,
-            message,
+            due_ms: record.due_ms,
+            message: MessageId::from(record.message.unwrap_or_default()),
             account,
-            tenant,
+            tenant: TenantKey(record.tenant_key),
+            author: [record.user_key, record.client_key],
         };
+        let timer = stored.pending(id);
+        self.by_author.extend(stored.author.map(|key| (key, id)));
         if Some(timer) <= self.in_turns_to {
             self.turns.insert(stored.turn(), timer, ());
         }
@@ -259,16 +276,18 @@ impl ShardState {
             terms.due_ms
         };
         let message = context.message();
-        let account = Account {
+        let is_indexed = context.protocol >= protocol::INDEXED_TIMERS;
+        let key = |name: &str| if is_indexed { key_of(name) } else { UNKNOWN_AUTHOR };
+        let record = TimerRecord {
+            message: Some(message.encode()),
+            due_ms,
             owner: terms.owner.clone(),
             retain: terms.retain,
+            tenant_key: terms.tenant_key,
+            user_key: key(&terms.user),
+            client_key: key(&publication.publisher),
         };
-        self.timers.insert(
-            PendingTimer { due_ms, message, id },
-            account,
-            TenantKey(terms.tenant_key),
-            size_of(&publication),
-        );
+        self.timers.insert(id, record, size_of(&publication));
         self.timers.changed.insert(id);
         self.messages.insert(message, publication, 1, effects);
         self.fire_timers(context, effects);
@@ -304,6 +323,9 @@ impl ShardState {
         let (id, timer) = self.timers.by_id.remove_entry(id)?;
         let pending = timer.pending(id);
         self.timers.by_time.remove(&pending);
+        for key in timer.author {
+            self.timers.by_author.remove(&(key, id));
+        }
         if Some(pending) <= self.timers.in_turns_to {
             self.timers.turns.remove(timer.turn(), pending);
         }
@@ -373,6 +395,21 @@ impl ShardState {
             .collect()
     }
 
+    /// Up to `max` timers after an id that may be from a user or client of this name, sorted by id.
+    /// Only their messages tell for sure.
+    pub fn timers_by(&self, name: &str, after: &[u8], max: usize) -> Vec<PendingTimer> {
+        let after = TimerId::try_from(after).ok();
+        let mut ids = BTreeSet::new();
+        for key in [key_of(name), UNKNOWN_AUTHOR] {
+            let start = after.map_or(Bound::Included((key, [0; 16])), |id| Bound::Excluded((key, id)));
+            let end = Bound::Included((key, [u8::MAX; 16]));
+            let later = self.timers.by_author.range((start, end));
+            ids.extend(later.take(max).map(|(_, id)| *id));
+        }
+        let first = ids.iter().take(max);
+        first.filter_map(|id| self.timer_with(id)).collect()
+    }
+
     /// The tenant of a timer's topic, if that is known.
     pub fn tenant_of_timer(&self, timer: &PendingTimer) -> TenantKey {
         self.timers
@@ -432,13 +469,7 @@ impl ShardState {
         let Some(stored) = self.messages.get(message) else {
             return Err(fault(key, "the timer's message is missing"));
         };
-        let (due_ms, owner, retain) = (record.due_ms, record.owner, record.retain);
-        self.timers.insert(
-            PendingTimer { due_ms, message, id },
-            Account { owner, retain },
-            TenantKey(record.tenant_key),
-            stored.size,
-        );
+        self.timers.insert(id, record, stored.size);
         self.messages.add_reference(message);
         Ok(())
     }

@@ -1,5 +1,4 @@
-//! Finds the timers of an author or a tenant. Timers have no such index, so each search reads all
-//! of them. An error says what could not be reached.
+//! Finds the timers of an author or a tenant. An error says what could not be reached.
 
 use cluster::ShardId;
 use cluster::proto::{Publication, TimerQuery};

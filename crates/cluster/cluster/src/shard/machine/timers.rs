@@ -37,14 +37,20 @@ fn has_author(query: &TimerQuery, publication: &Publication) -> bool {
 
 impl Shard {
     /// The timers that a page has to check, and at least one more if there is any. Those of other
-    /// tenants are left out, so that no cursor names them.
+    /// tenants are left out, so that no cursor names them. A list by id skips other authors.
     fn next_timers(&self, query: &TimerQuery) -> Vec<PendingTimer> {
         let tenant = TenantKey::of(Some(&*query.tenant).filter(|name| !name.is_empty()));
+        let author = [&query.publisher, &query.user]
+            .into_iter()
+            .find(|name| !name.is_empty());
         let mut timers = Vec::new();
         let mut after = Some(query.after.to_vec());
         while let Some(place) = after.filter(|_| timers.len() <= CHECKED_MAX) {
             after = self.read(|state| {
-                let slice = state.timers_after(&place, query.by_id, CHECKED_MAX + 1);
+                let slice = match author {
+                    Some(name) if query.by_id => state.timers_by(name, &place, CHECKED_MAX + 1),
+                    _ => state.timers_after(&place, query.by_id, CHECKED_MAX + 1),
+                };
                 let may_be_own = |timer: &&PendingTimer| {
                     tenant == TenantKey::NONE
                         || [tenant, TenantKey::NONE].contains(&state.tenant_of_timer(timer))

@@ -1,5 +1,5 @@
-//! The timers that a device or a user leaves behind. Timers have no index by author, so each
-//! search reads all of them.
+//! The timers that a device or a user leaves behind. The searches are sorted by id, since only
+//! those use the index of authors.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,6 +21,7 @@ const COUNT_LIMIT: Duration = Duration::from_secs(2);
 pub(super) fn of_client(client: &str) -> TimerQuery {
     TimerQuery {
         publisher: client.to_owned(),
+        by_id: true,
         ..TimerQuery::default()
     }
 }
@@ -28,6 +29,7 @@ pub(super) fn of_client(client: &str) -> TimerQuery {
 fn of_user(user: &str) -> TimerQuery {
     TimerQuery {
         user: user.to_owned(),
+        by_id: true,
         ..TimerQuery::default()
     }
 }
