@@ -15,7 +15,7 @@ use mqtt_topic::TopicSpace;
 
 use super::super::Ops;
 use super::protocol_9;
-use crate::base::{Observer, searched_user, simulation_env};
+use crate::base::{DIGEST_PREFIX, Observer, searched_user, simulation_env};
 use crate::local::failed;
 use crate::shard::Slot;
 use crate::time::Clock;
@@ -188,6 +188,13 @@ fn is_foreign(state: &ShardState, client: &str, tenant: Option<&TopicSpace>) -> 
 
 async fn sessions(slot: &Slot, query: &SessionQuery) -> Option<Inspected> {
     let mut found = Inspected::default();
+    // Shards count the sessions of each user name, but not of its digest.
+    if let Some(user) = &query.user
+        && !user.contains(DIGEST_PREFIX)
+        && slot.replica()?.machine.read(|state| state.sessions_of_user(user)) == 0
+    {
+        return Some(found);
+    }
     let mut room = PageBudget::new(query.limit);
     let space = TopicSpace::new(&query.tenant).ok();
     let add = |state: &ShardState, client: &str, view: SessionView| {
