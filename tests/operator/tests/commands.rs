@@ -68,6 +68,10 @@ async fn publish_waits_for_receivers_on_other_nodes() -> Result<()> {
         .find(|(name, _)| name == "receipt-id")
         .context("no id")?;
     ensure!(command.await??.contains(&format!("id: {id}\n")));
+    ensure!(
+        id.starts_with('w'),
+        "the door's node cannot tell that {id} is awaited"
+    );
 
     door.disconnect().await?;
     expect(admin, "publish doors/1 x --wait 100ms", 3, "door: still waiting")?;

@@ -19,8 +19,12 @@ use crate::routing::share::LocalMember;
 
 /// Starts a single node. Keep the directory until the node is dropped.
 pub(crate) async fn node() -> (TempDir, Arc<Node>) {
+    node_with(Config::default()).await
+}
+
+/// Like [`node`], with other settings.
+pub(crate) async fn node_with(mut config: Config) -> (TempDir, Arc<Node>) {
     let files = TempDir::with_prefix("flotilla-test-").unwrap();
-    let mut config = Config::default();
     config.node.data_dir = files.path().to_owned();
     config.storage.shards = Some(2);
     let outboxes = Arc::new(OutboxSignal::new(2));

@@ -16,6 +16,8 @@ use crate::routing::router::{Route, Subscriber};
 
 /// The user property with a message's id. As a property, the id follows the message everywhere.
 pub(crate) const ID_PROPERTY: &str = "receipt-id";
+/// The start of the id of a message whose receipts a request waits for.
+pub(crate) const AWAITED_ID_PREFIX: &str = "w";
 /// The first levels of the topics of receipts, in the view of their subscribers.
 pub(crate) const TOPIC_PREFIX: &str = "$SYS/receipts/";
 
@@ -53,6 +55,12 @@ impl TrackedTopics {
         message.qos > QoS::AtMostOnce
             && self.filters.iter().any(|filter| filter.matches(topic))
             && !topic.is_reserved()
+    }
+
+    /// Whether a request waits for the receipts of a message.
+    pub(crate) fn is_awaited(&self, message: &LiveMessage) -> bool {
+        self.covers(message)
+            && id_of(&message.publication).is_some_and(|id| id.starts_with(AWAITED_ID_PREFIX))
     }
 
     /// Returns which receipts a message causes. A message that was accepted before its topic was

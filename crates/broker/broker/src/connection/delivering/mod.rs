@@ -91,7 +91,7 @@ struct Work {
     received: Vec<u64>,
     /// The time at which finished deliveries are replicated.
     acknowledge_at: Option<NonZeroU64>,
-    /// Finished deliveries are collected until this time, since they come often.
+    /// Finished deliveries are collected until this time, since they come often. Or `AWAITED`.
     collects_until: u64,
 }
 

@@ -28,6 +28,8 @@ const FETCH_MESSAGES: usize = 256;
 const FETCH_BYTES: usize = 512 * 1024;
 /// The most finished deliveries that may wait to be proposed.
 const FINISHED_MAX: usize = 1000;
+/// The value of `Work::collects_until` while a request awaits the receipt of a sent message.
+const AWAITED: u64 = u64::MAX;
 
 impl Delivering {
     pub(crate) fn queue_grew(&mut self) {
@@ -152,6 +154,9 @@ impl Delivering {
             return;
         };
         let qos = qos_of(u32::from(queued.qos));
+        if queued.qos == 1 && client.node.dispatcher.tracked.is_awaited(&message) {
+            self.work.collects_until = AWAITED;
+        }
         // Only a copy of a retained message has RETAIN in the queue but not in the message.
         let is_copy = queued.retain && !message.retain;
         self.copies_fetched(usize::from(is_copy));
@@ -228,6 +233,12 @@ impl Delivering {
         if !client.session.has_finished() {
             return;
         }
+        if self.work.collects_until == AWAITED {
+            if client.session.in_flight() == 0 {
+                self.work.collects_until = 0;
+            }
+            return self.propose_finished(client, RoundRole::Starts);
+        }
         let is_alone = client.session.finished_count() == 1 && client.steady >= self.work.collects_until;
         self.work.collects_until = client.steady + LONG_ROUND.as_millis() as u64;
         if is_alone && self.work.acknowledge_at.is_none() && !has_many_finished(client) {
@@ -247,15 +258,16 @@ impl Delivering {
 
     /// Removes finished deliveries from the queue.
     pub(crate) fn acknowledge_finished(&mut self, client: &mut Client) {
-        if !client.session.has_finished() {
-            return;
+        if client.session.has_finished() {
+            self.propose_finished(client, RoundRole::Joins);
         }
+    }
+
+    fn propose_finished(&mut self, client: &mut Client, mut role: RoundRole) {
         self.work.acknowledge_at = None;
-        let role = if has_many_finished(client) {
-            RoundRole::Skips
-        } else {
-            RoundRole::Joins
-        };
+        if has_many_finished(client) {
+            role = RoundRole::Skips;
+        }
         let command = take_acknowledgements(client);
         let handle = &client.handle;
         handle.shards().propose_soon_as(handle.shard, command, role);
@@ -298,5 +310,60 @@ fn outcome_of(end: DeliveryEnd) -> ReceiptKind {
         DeliveryEnd::TooLarge => ReceiptKind::TooLarge,
         DeliveryEnd::Outdated => ReceiptKind::Expired,
         DeliveryEnd::Denied => ReceiptKind::Denied,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mqtt_codec::{Acknowledgement, Packet, PacketId, ProtocolVersion, ReasonCode};
+
+    use crate::connection::testing::connect;
+    use crate::routing::message::{from_stored, to_stored};
+    use crate::routing::receipts::ID_PROPERTY;
+    use crate::routing::sender_properties::replace;
+    use crate::testing::{message, node_with};
+
+    fn command(sequence: u64, id: &str) -> cluster::Queued {
+        let stored = message("p", "commands/door", "open", 1).publication.unwrap();
+        let mut live = from_stored(&stored).unwrap();
+        replace(&mut live.publication, &[(ID_PROPERTY, Some(id))]);
+        cluster::Queued {
+            sequence,
+            publication: Arc::new(to_stored(&live, "p")),
+            qos: 1,
+            retain: false,
+            subscription_ids: Vec::new(),
+            received: false,
+            from_share: false,
+            missed: 0,
+        }
+    }
+
+    #[tokio::test]
+    async fn acknowledgements_are_collected_unless_a_request_awaits_one() {
+        let mut config = config::Config::default();
+        config.mqtt.receipts = vec!["commands/#".to_owned()];
+        let (_files, node) = node_with(config).await;
+        let (mut connection, _door) = connect(&node, "door", ProtocolVersion::V5, false).await;
+        let connection = &mut *connection;
+        let mut uncommitted = Vec::new();
+        for (number, id) in (1_u16..).zip(["1", "2", "3", "w4", "w5", "6", "7"]) {
+            let subscriptions = &mut connection.attachment.subscriptions;
+            let queued = command(u64::from(number - 1), id);
+            connection
+                .delivering
+                .send_queued(&mut connection.client, subscriptions, queued);
+            let ack = Acknowledgement::new(PacketId::new(number).unwrap(), ReasonCode::Success);
+            let client = &mut connection.client;
+            let handled = client
+                .session
+                .handle(Packet::PubAck(ack), client.steady, &mut client.out);
+            assert!(handled.is_ok());
+            connection.delivering.flush_acknowledgements(client);
+            uncommitted.push(client.session.finished_count());
+        }
+        assert_eq!(uncommitted, [0, 1, 2, 0, 0, 0, 1]);
     }
 }

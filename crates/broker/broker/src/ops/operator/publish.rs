@@ -27,7 +27,7 @@ use crate::routing::distribute::{self, PublishedMessage, RoutingResult};
 use crate::routing::mailbox::LiveMessage;
 use crate::routing::message::{expires_at, qos_of, to_owned};
 use crate::routing::position::Position;
-use crate::routing::receipts::{ID_PROPERTY, id_of};
+use crate::routing::receipts::{AWAITED_ID_PREFIX, ID_PROPERTY, id_of};
 use crate::routing::retained_order::{self, RetainedPublish};
 use crate::routing::sender_properties::{ADDED_MAX, Sender, replace};
 
@@ -369,6 +369,13 @@ impl Operator {
         originals: Vec<Option<Original>>,
         retain: bool,
     ) -> Vec<RoutingResult> {
+        // Requests that wait for receipts come one by one, so they share commits only in rounds.
+        let tracked = &self.node.dispatcher.tracked;
+        let role = if messages.iter().all(|message| tracked.is_awaited(message)) {
+            cluster::RoundRole::Starts
+        } else {
+            cluster::RoundRole::Skips
+        };
         let publisher = source.publisher();
         let login = proto::Login {
             user: String::new(),
@@ -389,13 +396,7 @@ impl Operator {
             fence: source.fence(),
         });
         if !retain {
-            return distribute::publish(
-                &self.node.dispatcher,
-                &publisher,
-                messages.collect(),
-                cluster::RoundRole::Skips,
-            )
-            .await;
+            return distribute::publish(&self.node.dispatcher, &publisher, messages.collect(), role).await;
         }
         let pairs = messages.zip(originals);
         let messages = pairs.map(|(published, original)| RetainedPublish {
@@ -595,6 +596,8 @@ impl Operator {
         }
         if message.wait.is_some() {
             self.check_wait(&new)?;
+            let id = id_of(&new.publication).map(|id| format!("{AWAITED_ID_PREFIX}{id}"));
+            replace(&mut new.publication, &[(ID_PROPERTY, id.as_deref())]);
         }
         Ok((new, key))
     }
