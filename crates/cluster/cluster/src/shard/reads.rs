@@ -51,15 +51,22 @@ impl Shards {
     }
 
     /// Asks for the commits that the leader has not reported to this node's replica yet. Without an
-    /// answer in time, the replica stays as it is.
-    pub(crate) async fn catch_up(&self, slot: &Slot) {
+    /// answer in time, the replica stays as it is. With `patience`, it first waits that long for
+    /// the next entry, which brings the commits without any call.
+    pub(crate) async fn catch_up(&self, slot: &Slot, patience: Option<Duration>) {
         let Some(replica) = slot.replica() else { return };
         let last = replica.log.state().last.map_or(0, |last| last.index);
         if replica.leads() || replica.committed_index().0 >= last {
             return;
         }
         let asking = async {
-            if let Some(answer) = self.ask_read_index(slot, false).await {
+            if let Some(patience) = patience {
+                replica.wait_applied(LogIndex(last), patience).await;
+            }
+            let _turn = slot.asking_for_commits.lock().await;
+            if replica.committed_index().0 < last
+                && let Some(answer) = self.ask_read_index(slot, false).await
+            {
                 replica
                     .wait_applied(LogIndex(answer.index), NOTICE_DELAY_MAX)
                     .await;

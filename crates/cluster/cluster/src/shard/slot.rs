@@ -49,6 +49,8 @@ pub(crate) struct Slot {
     /// Whether all entries that this leader has taken lately were part of a round (group commit).
     pub(super) is_in_round: AtomicBool,
     pub(super) outbox: Mutex<OutboxCursor>,
+    /// Held while a reader asks the leader for its commits, so that readers share the call.
+    pub(super) asking_for_commits: tokio::sync::Mutex<()>,
     faults: FaultInjection,
 }
 
@@ -83,6 +85,7 @@ impl Slot {
             noticed_term: AtomicU64::new(0),
             is_in_round: AtomicBool::new(false),
             outbox: Mutex::default(),
+            asking_for_commits: tokio::sync::Mutex::default(),
             faults,
         };
         (slot, received)

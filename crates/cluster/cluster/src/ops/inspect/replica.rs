@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_proto::inspect::Question;
 use cluster_proto::inspected::Answer;
@@ -25,6 +26,9 @@ const SLICE: usize = 1000;
 /// Approximate limits for one answer: items and bytes.
 const ITEMS_MAX: usize = 10_000;
 const PAGE_BYTES: usize = 2 << 20;
+/// Time for the next entry of a busy shard. A request asks for the receivers of its message after
+/// the commit, and has to wait for their acknowledgements anyway.
+const KEEPERS_PATIENCE: Duration = Duration::from_millis(40);
 
 fn clamp_items(limit: u64) -> usize {
     ITEMS_MAX.min(usize::try_from(limit).unwrap_or(ITEMS_MAX))
@@ -83,7 +87,8 @@ impl Ops {
             let slot = async || {
                 self.shards.complete_replica(shard)?;
                 let slot = self.shards.slot(shard)?;
-                self.shards.catch_up(slot).await;
+                let patience = matches!(question, Question::Keepers(_)).then_some(KEEPERS_PATIENCE);
+                self.shards.catch_up(slot, patience).await;
                 Some(slot)
             };
             match question {
