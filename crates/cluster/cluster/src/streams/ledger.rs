@@ -39,7 +39,7 @@ const ENTRIES_MAX: usize = 100_000;
 const COMPARED_MEMBERS: usize = 16;
 
 /// Identifies a member. The order of the fields keeps the members of one client next to each other.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct MemberId {
     pub(super) client: String,
     /// Tells the connections of one client apart.
@@ -68,6 +68,8 @@ pub(super) struct Ledger {
     deferred: BTreeMap<u64, (u32, Option<u32>)>,
     /// The roster index of the member that is served next.
     turn: usize,
+    /// Whether members with QoS 0 get messages, because no member has a window.
+    takes_qos_0: bool,
 }
 
 pub(super) fn id_of(request: &Borrow) -> MemberId {
@@ -106,7 +108,8 @@ impl Ledger {
     /// finished.
     pub(super) fn report(&mut self, id: &MemberId, mut request: Borrow, finished: &Offsets) {
         let held = Offsets::decode(&std::mem::take(&mut request.held));
-        if !self.members.contains_key(id) {
+        let is_new = !self.members.contains_key(id);
+        if is_new {
             self.add_member(id, &held);
         }
         let is_keyed = self.is_keyed();
@@ -127,8 +130,8 @@ impl Ledger {
         self.take_back(id, &returned);
         if leaves {
             self.remove(id);
-        } else if has_changed {
-            self.members_changed();
+        } else if is_new || has_changed {
+            self.member_changed(id);
         } else if has_surplus || !returned.is_empty() {
             // Returned messages go out before those in the queues.
             self.unassign_queues();
@@ -141,15 +144,15 @@ impl Ledger {
         self.read_declined_again();
         let mut member = Member::new(&id.client);
         let mut inherited = held.clone();
-        for other in self.members.values() {
+        for other in self.members.values().take_while(|_| !held.is_empty()) {
             inherited = inherited.without(&other.loans);
         }
         self.waiting.subtract(&inherited);
         self.keyed.inherit(&mut member, &inherited);
         self.lent_to = self.lent_to.max(inherited.end());
         member.loans = inherited;
+        self.roster.add(id, &mut member);
         self.members.insert(id.clone(), member);
-        self.members_changed();
     }
 
     /// Removes a member. Its loans go to others.
@@ -160,8 +163,8 @@ impl Ledger {
         let mut messages = std::mem::take(&mut member.loans);
         messages.extend(&member.queue);
         self.take_back(id, &messages);
-        self.members.remove(id);
-        self.members_changed();
+        self.roster.remove(id, &mut self.members);
+        self.member_changed(id);
     }
 
     /// Lets messages wait again that a member no longer has. Those from `read_to` on come with a
@@ -185,23 +188,28 @@ impl Ledger {
     }
 
     /// Decides anew which members get messages, and undoes the assignments that are not lent yet.
-    fn members_changed(&mut self) {
+    /// It visits only the members with this client id, unless `takes_qos_0` changes.
+    fn member_changed(&mut self, changed: &MemberId) {
         self.unassign_queues();
         self.read_declined_again();
-        // Members with QoS 0 have no window (limit on messages in flight), so they would take
-        // everything from the others.
-        let has_window = |member: &Member| !member.request.is_retiring && !member.request.is_qos_0;
-        let takes_qos_0 = !self.members.values().any(has_window);
-        let mut members = self.members.iter_mut().peekable();
+        self.keyed.offer_all_again(self.members.values_mut());
+        let takes_qos_0 = !self.roster.has_windows();
+        let concerns_all = std::mem::replace(&mut self.takes_qos_0, takes_qos_0) != takes_qos_0;
+        let mut first = MemberId::default();
+        if !concerns_all {
+            first.client.clone_from(&changed.client);
+        }
+        let members = self.members.range_mut(first..);
+        let members = members.take_while(|(id, _)| concerns_all || id.client == changed.client);
+        let mut members = members.peekable();
         let mut same_client_before = false;
         while let Some((id, member)) = members.next() {
             let same_client_after = members.peek().is_some_and(|(next, _)| next.client == id.client);
             member.shares_client_id = same_client_before || same_client_after;
-            member.is_eligible = has_window(member) || takes_qos_0 && !member.request.is_retiring;
+            member.is_eligible = member.has_window() || takes_qos_0 && !member.request.is_retiring;
+            self.roster.update(member);
             same_client_before = same_client_after;
         }
-        self.keyed.offer_all_again(self.members.values_mut());
-        self.roster = Roster::of(&mut self.members);
     }
 
     /// Moves `read_to` back to the first message that all members have declined. The keys of such

@@ -9,7 +9,6 @@
 //! message 3 when B joins and wins that key. Message 9 with the same key waits until A has finished
 //! or returned 3. A message that a member *declines* (may not receive) goes to a substitute.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_state::Offsets;
@@ -32,8 +31,8 @@ pub(super) struct KeyedMessages {
     assigned: AssignedKeys,
     /// The roster indexes of the members that may have both offers and room.
     ready_members: BTreeSet<usize>,
-    /// The members that may get new messages. `assign` rebuilds the list after members have
-    /// changed.
+    /// The members that may get new messages, ordered by id. `choose` rebuilds the list after
+    /// members have changed.
     candidates: Vec<Candidate>,
 }
 
@@ -47,19 +46,19 @@ struct Candidate {
 impl Candidate {
     fn of(member: &Member) -> Self {
         Self {
-            index: member.in_roster.index,
+            index: member.index,
             hash: member.hash,
             since_ms: member.request.since_ms,
         }
     }
 
-    /// A key belongs to the member with the highest priority.
-    fn priority(&self, key: u32, strategy: ShareStrategy) -> (u64, Reverse<usize>) {
-        let by_strategy = match strategy {
+    /// A key belongs to the member with the highest priority. Of equals, the lowest id wins, so
+    /// that all partitions agree.
+    fn priority(&self, key: u32, strategy: ShareStrategy) -> u64 {
+        match strategy {
             ShareStrategy::Sticky => u64::MAX - self.since_ms,
             _ => rank(self.hash, key),
-        };
-        (by_strategy, Reverse(self.index))
+        }
     }
 }
 
@@ -133,7 +132,7 @@ impl KeyedMessages {
     /// Lists a member for the next `assign` if it has offers and room.
     pub(super) fn note_room(&mut self, member: &Member) {
         if member.room() > 0 && !member.keys.offers.is_empty() {
-            self.ready_members.insert(member.in_roster.index);
+            self.ready_members.insert(member.index);
         }
     }
 
@@ -198,7 +197,8 @@ impl KeyedMessages {
 
     /// Withdraws all offers, because keys may belong to other members now.
     pub(super) fn offer_all_again<'a>(&mut self, members: impl Iterator<Item = &'a mut Member>) {
-        for member in members {
+        // Without waiting messages, all offers are stale anyway.
+        for member in members.take_while(|_| !self.waiting.is_empty()) {
             member.keys.offers.clear();
         }
         self.ready_members.clear();
@@ -217,10 +217,6 @@ impl KeyedMessages {
         members: &mut BTreeMap<MemberId, Member>,
         roster: &mut Roster,
     ) -> Offsets {
-        if self.candidates.is_empty() {
-            let eligible = members.values().filter(|member| member.is_eligible);
-            self.candidates.extend(eligible.map(Candidate::of));
-        }
         let mut declined = Offsets::default();
         loop {
             while let Some(key) = self.keys_to_offer.pop_first() {
@@ -270,10 +266,12 @@ impl KeyedMessages {
     ) -> Option<(u64, usize)> {
         loop {
             let offset = self.first_waiting(key)?;
-            let favourite = self
-                .candidates
-                .iter()
-                .max_by_key(|candidate| candidate.priority(key, strategy));
+            if self.candidates.is_empty() {
+                let eligible = members.values().filter(|member| member.is_eligible);
+                self.candidates.extend(eligible.map(Candidate::of));
+            }
+            let candidates = self.candidates.iter().rev();
+            let favourite = candidates.max_by_key(|candidate| candidate.priority(key, strategy));
             let mut best = favourite.map(|candidate| &members[roster.id(candidate.index)]);
             if best
                 .is_some_and(|member| member.declined.contains(offset) || member.keys.declined.contains(&key))
@@ -282,7 +280,7 @@ impl KeyedMessages {
             }
             if let Some(best) = best {
                 let is_held_by_others = self.assigned.is_held_by_others(best, key);
-                return (!is_held_by_others).then_some((offset, best.in_roster.index));
+                return (!is_held_by_others).then_some((offset, best.index));
             }
             self.waiting.remove(&(key, offset));
             self.keys.remove(&offset);
@@ -301,7 +299,7 @@ fn substitute(
     let willing = members
         .values()
         .filter(|member| member.is_eligible && !member.declined.contains(offset));
-    willing.max_by_key(|member| {
+    willing.rev().max_by_key(|member| {
         let takes_key = !member.keys.declined.contains(&key);
         (takes_key, Candidate::of(member).priority(key, strategy))
     })

@@ -13,7 +13,6 @@ use cluster_state::placement::key_of;
 
 use super::keys::{KeyedMessages, MemberKeys};
 use super::progress::Progress;
-use super::roster::RosterEntry;
 
 #[derive(Default)]
 pub(super) struct Member {
@@ -33,7 +32,8 @@ pub(super) struct Member {
     pub(super) declined_count: u64,
     pub(super) progress: Progress,
     pub(super) keys: MemberKeys,
-    pub(super) in_roster: RosterEntry,
+    /// The member's index in the roster.
+    pub(super) index: usize,
     /// Whether the member may get new messages. It may not after unsubscribing, or with QoS 0
     /// beside members with a higher QoS.
     pub(super) is_eligible: bool,
@@ -71,6 +71,12 @@ impl Member {
         let has_new_role = role(&self.request) != role(&request);
         self.request = request;
         has_new_rules || has_new_role
+    }
+
+    /// Whether the member limits its messages in flight. One with QoS 0 does not, so it would take
+    /// everything from the others.
+    pub(super) fn has_window(&self) -> bool {
+        !self.request.is_retiring && !self.request.is_qos_0
     }
 
     pub(super) fn room(&self) -> u64 {

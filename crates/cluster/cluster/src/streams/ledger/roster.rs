@@ -1,58 +1,58 @@
 //! Indexes the members of a group that have room for messages, and those with a queue of assigned
-//! but unsent messages. So a request costs the same in a group of any size.
+//! but unsent messages. So a request, a join and a leave cost the same in a group of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::MemberId;
 use super::member::Member;
 
-/// A member's *index* is its position in `ids`. The roster is rebuilt when the members change.
+/// A member's *index* is its position in `ids`. When a member leaves, the last one takes its index.
 #[derive(Default)]
 pub(super) struct Roster {
     ids: Vec<MemberId>,
     with_room: BTreeSet<usize>,
     with_queue: BTreeSet<usize>,
-}
-
-/// A member's index, and the sets of the roster that contain it.
-#[derive(Default)]
-pub(super) struct RosterEntry {
-    pub(super) index: usize,
-    has_room: bool,
-    has_queue: bool,
+    with_window: BTreeSet<usize>,
 }
 
 impl Roster {
-    pub(super) fn of(members: &mut BTreeMap<MemberId, Member>) -> Self {
-        let mut roster = Self {
-            ids: members.keys().cloned().collect(),
-            ..Self::default()
-        };
-        for (index, member) in members.values_mut().enumerate() {
-            member.in_roster = RosterEntry {
-                index,
-                ..RosterEntry::default()
-            };
-            roster.update(member);
-        }
-        roster
+    pub(super) fn add(&mut self, id: &MemberId, member: &mut Member) {
+        member.index = self.ids.len();
+        self.ids.push(id.clone());
     }
 
-    /// Call this after each change of a member's credit or queue.
-    pub(super) fn update(&mut self, member: &mut Member) {
-        let has_room = member.room() > 0;
-        let has_queue = !member.queue.is_empty();
-        let entry = &mut member.in_roster;
-        for (indexes, was_listed, is_listed) in [
-            (&mut self.with_room, &mut entry.has_room, has_room),
-            (&mut self.with_queue, &mut entry.has_queue, has_queue),
+    /// Removes a member from `members` and from the roster.
+    pub(super) fn remove(&mut self, id: &MemberId, members: &mut BTreeMap<MemberId, Member>) {
+        let Some(Member { index, .. }) = members.remove(id) else {
+            return;
+        };
+        self.ids.swap_remove(index);
+        for indexes in [&mut self.with_room, &mut self.with_queue, &mut self.with_window] {
+            indexes.remove(&self.ids.len());
+        }
+        if let Some(moved) = self.ids.get(index).and_then(|id| members.get_mut(id)) {
+            moved.index = index;
+            self.update(moved);
+        }
+    }
+
+    /// Call this after each change of a member's request, queue or eligibility.
+    pub(super) fn update(&mut self, member: &Member) {
+        for (indexes, is_listed) in [
+            (&mut self.with_room, member.room() > 0),
+            (&mut self.with_queue, !member.queue.is_empty()),
+            (&mut self.with_window, member.has_window()),
         ] {
-            match (std::mem::replace(was_listed, is_listed), is_listed) {
-                (false, true) => _ = indexes.insert(entry.index),
-                (true, false) => _ = indexes.remove(&entry.index),
-                _ => {}
+            if is_listed {
+                indexes.insert(member.index);
+            } else {
+                indexes.remove(&member.index);
             }
         }
+    }
+
+    pub(super) fn has_windows(&self) -> bool {
+        !self.with_window.is_empty()
     }
 
     pub(super) fn id(&self, index: usize) -> &MemberId {

@@ -299,3 +299,63 @@ fn a_held_key_waits_alone_and_then_comes_in_order() {
         assert_eq!(ledger.overtakable().len(), if ledger.is_keyed() { 0 } else { 6 });
     }
 }
+
+/// The members that an action has visited. Each visit renews `shares_client_id`, so a wrong value
+/// shows which members were left alone.
+fn visited_by(ledger: &mut Ledger, action: impl FnOnce(&mut Ledger)) -> usize {
+    for member in ledger.members.values_mut() {
+        member.shares_client_id = true;
+    }
+    action(ledger);
+    let members = ledger.members.values();
+    members.filter(|member| !member.shares_client_id).count()
+}
+
+#[test]
+fn a_join_and_a_leave_visit_no_other_member() {
+    for strategy in [ShareStrategy::RoundRobin, ShareStrategy::HashTopic] {
+        for is_qos_0 in [false, true] {
+            let first_request = |client: &str| Borrow {
+                is_qos_0,
+                ..request(client, 1, 1, &[])
+            };
+            let mut ledger = Ledger::new(strategy);
+            for number in 0..100 {
+                report(&mut ledger, first_request(&number.to_string()), &[]);
+            }
+            let join = |ledger: &mut Ledger| _ = report(ledger, first_request("5a"), &[]);
+            assert_eq!(visited_by(&mut ledger, join), 1);
+            let leave = |ledger: &mut Ledger| ledger.remove(&id_of(&first_request("7")));
+            assert_eq!(visited_by(&mut ledger, leave), 0);
+        }
+    }
+}
+
+#[test]
+fn members_with_qos_0_get_messages_only_while_no_member_has_a_window() {
+    let mut ledger = Ledger::default();
+    let without_window = Borrow {
+        is_qos_0: true,
+        ..request("a", 1, 9, &[])
+    };
+    let qos_0 = report(&mut ledger, without_window, &[]);
+    add(&mut ledger, 0..1, 1);
+    assert_eq!(take(&mut ledger, &qos_0), [0]);
+    let qos_1 = report(&mut ledger, request("b", 1, 0, &[]), &[]);
+    add(&mut ledger, 1..2, 1);
+    assert_eq!(take(&mut ledger, &qos_0), NONE);
+    ledger.remove(&qos_1);
+    assert_eq!(take(&mut ledger, &qos_0), [1]);
+}
+
+#[test]
+fn the_order_of_joining_does_not_decide_the_member_of_a_key() {
+    for clients in [["a", "b"], ["b", "a"]] {
+        let mut ledger = Ledger::new(ShareStrategy::Sticky);
+        for client in clients {
+            report(&mut ledger, request(client, 1, 9, &[]), &[]);
+        }
+        add(&mut ledger, 0..2, 1);
+        assert_eq!(take(&mut ledger, &id_of(&request("a", 1, 0, &[]))), [0, 1]);
+    }
+}
