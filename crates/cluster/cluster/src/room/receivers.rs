@@ -19,7 +19,7 @@ pub(crate) struct Receivers {
     by_tenant: BTreeMap<String, Size>,
     /// The sessions that hold most on disk, and in memory.
     largest: [(String, Size); 2],
-    /// The unfinished bytes of each group, by the id of its stream.
+    /// The unfinished bytes of each group with a backlog, by the id of its stream.
     backlogs: BTreeMap<u64, u64>,
 }
 
@@ -42,7 +42,7 @@ impl Receivers {
                 }
             }
         }
-        for partition in state.partitions().filter(|partition| partition.plan().is_group) {
+        for partition in state.partitions().filter(|one| one.backlog_bytes() > 0) {
             *self.backlogs.entry(partition.plan().stream).or_default() += partition.backlog_bytes();
         }
         has_full_queue
@@ -82,9 +82,7 @@ impl Receivers {
 
     /// The id of the stream with the largest backlog.
     pub(crate) fn largest_backlog(&self) -> Option<u64> {
-        let backlogs = self.backlogs.iter().filter(|(_, bytes)| **bytes > 0);
-        backlogs
-            .max_by_key(|(_, bytes)| **bytes)
-            .map(|(stream, _)| *stream)
+        let largest = self.backlogs.iter().max_by_key(|(_, bytes)| **bytes);
+        largest.map(|(stream, _)| *stream)
     }
 }

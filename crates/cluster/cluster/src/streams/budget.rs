@@ -68,6 +68,9 @@ struct RankedSlice {
 /// The streams that have to shrink to bring these partitions within a budget.
 pub(super) fn divide(mut usage: Vec<Usage<'_>>, budget: u64) -> Vec<FullStream<'_>> {
     let mut full = Vec::new();
+    if size(&usage) <= budget {
+        return full;
+    }
     usage.sort_unstable_by_key(|usage| (usage.tenant, id_of(usage.facts)));
     let tenants = usage.chunk_by(|one, other| one.tenant == other.tenant);
     for (tenant, budget) in above_their_share(tenants, budget) {
