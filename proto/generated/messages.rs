@@ -4333,6 +4333,9 @@ pub struct Borrow {
     /// The member's node.
     #[prost(uint64, tag = "15")]
     pub node: u64,
+    /// The member holds nothing, so an idle leader on its node may keep the request open.
+    #[prost(bool, tag = "16")]
+    pub may_rest: bool,
 }
 /// Reads messages without changing anything.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

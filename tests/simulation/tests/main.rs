@@ -27,6 +27,7 @@ mod pipelining;
 mod procedures;
 mod quick_restarts;
 mod remote_queues;
+mod resting_groups;
 mod retained;
 mod retained_filters;
 mod room;

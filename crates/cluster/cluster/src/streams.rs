@@ -25,6 +25,7 @@ mod predecessors;
 mod reads;
 mod records;
 mod requests;
+mod rest;
 mod upkeep;
 
 use std::sync::Arc;
@@ -33,6 +34,8 @@ use std::sync::atomic::Ordering;
 use cluster_proto::Stream;
 use cluster_state::MetaState;
 use cluster_state::meta::GroupRoom;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 pub use borrower::{BorrowedPartition, Lent};
 pub use dead_letters::DeadLetterRemoval;
@@ -76,6 +79,8 @@ pub struct Streams {
     elections: election::Elections,
     samples: facts::Samples,
     names: drops::StreamNames,
+    /// The time of the last event that has ended the rest of idle groups.
+    disturbed_at: watch::Sender<Instant>,
 }
 
 impl Streams {
@@ -94,6 +99,7 @@ impl Streams {
             elections: election::Elections::default(),
             samples: facts::Samples::default(),
             names: drops::StreamNames::default(),
+            disturbed_at: watch::Sender::new(Instant::now()),
         }
     }
 

@@ -132,6 +132,7 @@ impl Borrowing {
                 known.grant = grant;
                 known.is_retiring = false;
                 known.forget_declined();
+                known.renew_requests();
             }
             None => self
                 .memberships

@@ -129,6 +129,7 @@ impl BorrowedPartition {
     pub fn request_loans(&mut self, member: Borrow) {
         let borrow = Borrow {
             held: self.held.encode(),
+            may_rest: member.may_rest && self.held.is_empty(),
             node: self.streams.local.id.0,
             rewinds: self.rewinds,
             ..member

@@ -14,14 +14,14 @@
 //!   *blocked* while they have earlier messages with it. Nothing is lent until these keys are
 //!   known.
 //! - A *rewind*, with which an operator moves the group's position, voids all loans.
+//! - An idle partition *rests*: its requests stay open, and its members' timeouts are not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_proto::{
-    Borrow, NodeId, OffsetRecord, Records, SequenceRange, Settle, ShardId, Stream, StreamRecord,
-    partition_command::Action,
+    Borrow, NodeId, OffsetRecord, Records, Settle, ShardId, Stream, StreamRecord, partition_command::Action,
 };
 use cluster_state::placement::key_of;
 use cluster_state::{BeforeRewind, Offsets, Partition};
@@ -38,6 +38,7 @@ use super::lender_registry::LenderFacts;
 use super::page_cache::PageCache;
 use super::predecessors::BlockedKeys;
 use super::requests::{ANSWER_BYTES, POLL_TIMEOUT};
+use super::rest::REST_MAX;
 use super::{Streams, reads};
 use crate::base::fault;
 use crate::raft::RaftGroup;
@@ -65,6 +66,8 @@ pub(super) struct LoanRequest {
 /// A member's last request.
 struct LastRequest {
     node: NodeId,
+    may_rest: bool,
+    /// The time of the request, or of the answer that has lent messages.
     at: Instant,
     /// The time limit for the next request.
     deadline: Deadline,
@@ -152,6 +155,7 @@ impl Lender {
 
     /// Serves requests until no member is left, or until this node no longer leads the shard.
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<LoanRequest>) {
+        let streams = Arc::clone(&self.streams);
         let signal = self.replica.machine.partition_signal(self.stream);
         let mut next = requests.recv().await;
         let mut facts_at = Instant::now();
@@ -167,11 +171,11 @@ impl Lender {
                 self.accept_request(request);
             }
             let now = Instant::now();
+            let mut rest_start = None;
             if due.is_none_or(|due| now >= due) || self.last_requests.is_empty() {
-                // The upper bound covers the timeouts of requests that arrive before the next
-                // check.
-                let next_timeout = self.check_timeouts();
-                due = next_timeout.map(|due| due.clamp(now + EXPIRY_INTERVAL, now + POLL_TIMEOUT));
+                rest_start = self.try_rest();
+                let rest_end = rest_start.map(|at| at + REST_MAX);
+                due = rest_end.or_else(|| self.check_timeouts());
             }
             let has_more = self.serve_requests().await;
             self.propose_undeliverable();
@@ -179,12 +183,13 @@ impl Lender {
                 self.update_facts();
                 facts_at = Instant::now() + FACTS_INTERVAL;
             }
-            let Some(due) = due else {
+            let Some(wakes_at) = due else {
                 if self.streams.lenders.close_if_empty(&mut requests) {
                     return;
                 }
                 continue;
             };
+            let disturbance = rest_start.map(|at| streams.await_disturbance(at));
             match has_more {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => tokio::select! {
@@ -194,14 +199,37 @@ impl Lender {
                         self.set_blocked_keys(blocked.ok());
                     }
                     () = changed => {}
-                    () = sleep_until(due) => {}
+                    () = sleep_until(wakes_at) => {}
+                    Some(()) = OptionFuture::from(disturbance) => {}
                 },
                 Err(error) => {
                     reads::log_failure(&error, self.stream);
                     sleep(READ_RETRY_DELAY).await;
                 }
             }
+            if rest_start.is_some() {
+                // A new message is lent before the check ends the old requests.
+                due = Some(Instant::now() + FACTS_INTERVAL);
+            }
         }
+    }
+
+    /// Returns the time of the oldest request if the partition may rest, and leaves its facts up to
+    /// date. Afterwards, the rest counts as a stall: silent members have half their timeout left.
+    fn try_rest(&mut self) -> Option<Instant> {
+        let start = self.last_requests.values().map(|last| last.at).min()?;
+        let is_idle = |last: &LastRequest| last.may_rest && last.reply.is_some();
+        let is_over = start.elapsed() >= REST_MAX || *self.streams.disturbed_at.borrow() >= start;
+        let has_backlog = self.read(|partition| partition.facts().backlog > 0);
+        if is_over || has_backlog || !self.last_requests.values().all(is_idle) {
+            return None;
+        }
+        self.unreported_clients.clear();
+        self.update_facts();
+        // The rates that operators see have to reach zero first.
+        let members = &self.facts.lock().member_loans;
+        let has_rates = members.iter().any(|member| member.finished_per_second > 0.0);
+        (!has_rates).then_some(start)
     }
 
     fn read<T: Default>(&self, look: impl FnOnce(&Partition) -> T) -> T {
@@ -276,19 +304,16 @@ impl Lender {
         self.unreported_clients.remove(&borrow.client);
         let node = NodeId(borrow.node);
         let leaves = borrow.leaves;
+        let may_rest = borrow.may_rest && node == self.streams.local.id;
         self.replica.machine.read(|state| {
             let mut partition = state.partition(self.stream);
             fault!(self.streams.faults(), forgets_loans => partition = None);
-            let all = || {
-                Offsets::decode(&[SequenceRange {
-                    first: 0,
-                    last: u64::MAX,
-                }])
-            };
-            match partition {
-                Some(partition) => self.ledger.report(&id, borrow, partition.finished()),
-                None => self.ledger.report(&id, borrow, &all()),
+            if let Some(partition) = partition {
+                return self.ledger.report(&id, borrow, partition.finished());
             }
+            let mut all = Offsets::default();
+            all.insert(0..u64::MAX);
+            self.ledger.report(&id, borrow, &all);
         });
         let at = Instant::now();
         if let Some(earlier) = self.last_requests.remove(&id).and_then(|earlier| earlier.reply) {
@@ -299,6 +324,7 @@ impl Lender {
         } else {
             let request = LastRequest {
                 node,
+                may_rest,
                 at,
                 deadline: Deadline::despite_stall(at, MEMBER_TIMEOUT),
                 reply: Some(reply),
@@ -336,11 +362,12 @@ impl Lender {
                 last.deadline.next_check()
             }
         };
-        let due = self.last_requests.values().map(due).min()?;
-        if self.unreported_clients.is_empty() {
-            return Some(due);
+        let mut due = self.last_requests.values().map(due).min()?;
+        if !self.unreported_clients.is_empty() {
+            due = due.min(self.report_deadline.next_check());
         }
-        Some(due.min(self.report_deadline.next_check()))
+        // The upper bound covers the timeouts of requests that arrive before the next check.
+        Some(due.clamp(now + EXPIRY_INTERVAL, now + POLL_TIMEOUT))
     }
 
     /// Reads as many messages as the members have room for, and answers their requests. Returns
@@ -371,8 +398,10 @@ impl Lender {
             self.ledger
                 .lend(&id, &records.iter().map(|lent| lent.offset).collect(), &gone);
             if !records.is_empty()
-                && let Some(reply) = self.last_requests.get_mut(&id).and_then(|last| last.reply.take())
+                && let Some(last) = self.last_requests.get_mut(&id)
+                && let Some(reply) = last.reply.take()
             {
+                last.at = Instant::now();
                 answer(reply, records, self.rewinds);
             } else {
                 has_more = true;

@@ -16,7 +16,7 @@ use crate::base::Call;
 use crate::local::{failed, retry};
 use crate::shard::{PAUSE, READ_TIMEOUT};
 
-/// The longest time that a request waits for messages.
+/// The longest time that a request waits for messages, unless its group rests.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// An answer ends after the record that reaches this size.
 pub(super) const ANSWER_BYTES: usize = 512 << 10;

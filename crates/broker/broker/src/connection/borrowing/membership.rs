@@ -188,6 +188,11 @@ impl Membership {
         self.is_retiring = true;
         self.return_unsent(0);
         self.end_refetch();
+        self.renew_requests();
+    }
+
+    /// Tells the partitions at once that the subscription has changed.
+    pub(super) fn renew_requests(&mut self) {
         for partition in &mut self.partitions {
             partition.borrowed.cancel_request();
         }
@@ -468,6 +473,7 @@ impl Membership {
                 / RATE_PERIOD_MS) as u32,
             is_qos_0: self.grant.qos == QoS::AtMostOnce,
             is_retiring: self.is_retiring,
+            may_rest: true,
             since_ms: self.borrower.since_ms,
             rules_version: self.rules_version,
             declined: std::mem::take(&mut self.partitions[index].declined),

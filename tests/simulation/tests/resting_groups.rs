@@ -1,0 +1,103 @@
+//! The members of an idle worker group send no requests, and still get a new message at once.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cluster::proto::{Borrow, DeclareStream};
+use cluster::{BorrowedPartition, Cluster};
+use futures_util::future::try_join_all;
+use harness::{Client, ConnectOptions, Message};
+use simulator::{Options, World, connect_at_last, for_seed, run};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::common::{START, sound};
+
+const GROUP: &str = "$share/workers/jobs";
+/// Simulated time without messages. It is longer than the timeout of a silent member.
+const IDLE: Duration = Duration::from_secs(8);
+/// Shorter than any timeout that would repair a missed message.
+const AT_ONCE: Duration = Duration::from_millis(700);
+
+fn options(seed: u64, nodes: usize) -> Options {
+    Options {
+        nodes,
+        shards: 4,
+        ..sound(seed, 84_500)
+    }
+}
+
+/// The number of requests that a member needs to wait for `IDLE`.
+async fn count_requests(cluster: Cluster) -> Result<u64> {
+    let stream = cluster.streams().find(GROUP).context("the group is unknown")?;
+    let mut partition = BorrowedPartition::new(cluster.streams(), &stream, 0);
+    let end = Instant::now() + IDLE;
+    let mut number = 0;
+    loop {
+        number += 1;
+        partition.request_loans(Borrow {
+            client: format!("worker-{}", cluster.node_id().0),
+            number,
+            credit: 1,
+            may_rest: true,
+            ..Borrow::default()
+        });
+        let answer = poll_fn(|cx| partition.poll_answer(cx));
+        if timeout_at(end, answer).await.is_err() {
+            return Ok(number);
+        }
+    }
+}
+
+async fn wait_on_each_node(world: &World) -> Result<()> {
+    world.settled(START).await?;
+    let declared = world.command(1, |cluster| async move {
+        cluster.streams().declare(GROUP, DeclareStream::default()).await
+    });
+    declared.await??;
+    // Leaderships move to their preferred nodes meanwhile.
+    sleep(IDLE).await;
+    let counts = world.nodes().map(|node| world.command(node, count_requests));
+    for count in try_join_all(counts).await? {
+        let count = count?;
+        ensure!(count <= 3, "{count} requests in {IDLE:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_idle_member_does_not_ask_every_second() {
+    for_seed(0, |seed| {
+        run(&options(seed, 1), async |world| wait_on_each_node(&world).await)
+    });
+}
+
+async fn worker(node: usize) -> Result<Client> {
+    let options = ConnectOptions::v5(format!("worker-{node}")).persistent();
+    let mut worker = connect_at_last(node, options).await?;
+    worker.subscribe(GROUP, 1).await?;
+    Ok(worker)
+}
+
+/// Sends jobs from enough publishers for all partitions.
+async fn expect_jobs_at_once(worker: &mut Client) -> Result<()> {
+    for device in 0..16 {
+        let mut device = connect_at_last(1, ConnectOptions::v5(format!("device-{device}"))).await?;
+        device.publish(Message::new("jobs", "job").qos(1)).await?;
+        let job = timeout(AT_ONCE, worker.receive()).await;
+        job.context("a job is late")??;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_resting_member_gets_a_message_at_once() {
+    for_seed(0, |seed| {
+        run(&options(seed, 1), async |world| {
+            world.settled(START).await?;
+            let mut worker = worker(1).await?;
+            sleep(IDLE).await;
+            expect_jobs_at_once(&mut worker).await
+        })
+    });
+}
