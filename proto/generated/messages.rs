@@ -4333,7 +4333,7 @@ pub struct Borrow {
     /// The member's node.
     #[prost(uint64, tag = "15")]
     pub node: u64,
-    /// The member holds nothing, so an idle leader on its node may keep the request open.
+    /// The member holds nothing, and waits up to 30 seconds for the answer of an idle partition.
     #[prost(bool, tag = "16")]
     pub may_rest: bool,
 }

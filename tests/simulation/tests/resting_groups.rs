@@ -8,7 +8,7 @@ use cluster::proto::{Borrow, DeclareStream};
 use cluster::{BorrowedPartition, Cluster};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
-use simulator::{Options, World, connect_at_last, for_seed, run};
+use simulator::{Fault, Options, World, connect_at_last, for_seed, run};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::common::{START, sound};
@@ -68,7 +68,7 @@ async fn wait_on_each_node(world: &World) -> Result<()> {
 #[test]
 fn an_idle_member_does_not_ask_every_second() {
     for_seed(0, |seed| {
-        run(&options(seed, 1), async |world| wait_on_each_node(&world).await)
+        run(&options(seed, 3), async |world| wait_on_each_node(&world).await)
     });
 }
 
@@ -98,6 +98,21 @@ fn a_resting_member_gets_a_message_at_once() {
             let mut worker = worker(1).await?;
             sleep(IDLE).await;
             expect_jobs_at_once(&mut worker).await
+        })
+    });
+}
+
+#[test]
+fn a_resting_member_on_a_dead_node_delays_no_message() {
+    for_seed(0, |seed| {
+        run(&options(seed, 3), async |world| {
+            world.settled(START).await?;
+            let mut stays = worker(1).await?;
+            let _dies = worker(3).await?;
+            sleep(IDLE).await;
+            world.fault(Fault::Crash(3));
+            sleep(IDLE).await;
+            expect_jobs_at_once(&mut stays).await
         })
     });
 }

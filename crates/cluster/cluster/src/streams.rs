@@ -34,7 +34,7 @@ use std::sync::atomic::Ordering;
 use cluster_proto::Stream;
 use cluster_state::MetaState;
 use cluster_state::meta::GroupRoom;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 pub use borrower::{BorrowedPartition, Lent};
@@ -81,6 +81,7 @@ pub struct Streams {
     names: drops::StreamNames,
     /// The time of the last event that has ended the rest of idle groups.
     disturbed_at: watch::Sender<Instant>,
+    resting_calls: Semaphore,
 }
 
 impl Streams {
@@ -100,6 +101,7 @@ impl Streams {
             samples: facts::Samples::default(),
             names: drops::StreamNames::default(),
             disturbed_at: watch::Sender::new(Instant::now()),
+            resting_calls: Semaphore::new(rest::RESTING_CALLS_MAX),
         }
     }
 

@@ -59,7 +59,10 @@ impl Node {
         self.spawn_endless(async |node| node.shards.run_body_cleanup().await);
         self.spawn_endless(async |node| node.streams.run_upkeep().await);
         self.spawn_endless(async |node| node.streams.run_growth().await);
-        self.spawn_endless(async |node| node.streams.run_disturbance_watch().await);
+        self.spawn_endless(async |node| {
+            let is_late = |peer| node.health.is_unfit(peer);
+            node.streams.run_disturbance_watch(is_late).await;
+        });
         self.spawn_endless(async |node| node.key_sharing().run().await);
         self.spawn_endless(async |node| node.forgotten_sessions().run().await);
         self.spawn(async |node| node.duties().run_meta_duties().await);

@@ -304,7 +304,7 @@ impl Lender {
         self.unreported_clients.remove(&borrow.client);
         let node = NodeId(borrow.node);
         let leaves = borrow.leaves;
-        let may_rest = borrow.may_rest && node == self.streams.local.id;
+        let may_rest = borrow.may_rest;
         self.replica.machine.read(|state| {
             let mut partition = state.partition(self.stream);
             fault!(self.streams.faults(), forgets_loans => partition = None);

@@ -39,7 +39,7 @@ impl Streams {
         if slot.led_here().is_some() {
             return PartitionRequest::answer_in(self.answer(request).await);
         }
-        let mut answer = self.local.links.ask_leader(slot.as_ref(), request).await.ok()?;
+        let mut answer = self.ask_peer(slot, request).await?;
         let records = answer.records.iter_mut().filter_map(|lent| lent.record.as_mut());
         for record in records {
             let body = std::mem::take(&mut record.publication);
