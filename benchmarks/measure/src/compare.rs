@@ -1,7 +1,9 @@
 //! `cargo xtask compare`: runs the same loads on Flotilla and on other brokers.
 
+mod api;
 mod cases;
 mod cluster;
+mod commands;
 pub(crate) mod files;
 mod habits;
 mod owners;
@@ -39,9 +41,13 @@ pub(crate) struct Options {
     /// Measures three nodes. The only peer may be another Flotilla.
     #[arg(long, conflicts_with = "only")]
     cluster: bool,
-    /// Measures idempotency keys and stored claims on three nodes.
+    /// Measures stored claims on three nodes.
     #[arg(long, conflicts_with_all = ["only", "cluster", "habits", "peers"])]
     owners: bool,
+    /// Measures the ways to send a command: all, or those named.
+    #[arg(long, num_args = 0.., value_delimiter = ',', value_name = "WAY")]
+    #[arg(conflicts_with_all = ["only", "cluster", "habits", "owners", "peers"])]
+    commands: Option<Vec<commands::Way>>,
     #[command(flatten)]
     habits: habits::Options,
     #[command(flatten)]
@@ -76,6 +82,15 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         flotilla: options.flotilla.program()?,
         seconds: options.seconds,
     };
+    if let Some(ways) = &options.commands {
+        crate::fleet::raise_files_limit()?;
+        let devices = options.habits.devices.unwrap_or(commands::DEVICES);
+        for &nodes in &options.habits.nodes {
+            let table = commands::measure(&bench, ways, nodes, devices, options.rounds.get())?;
+            println!("\n{nodes} nodes, {devices} devices:\n{table}");
+        }
+        return Ok(());
+    }
     let peer = options.peers.first();
     let (task, compared) = if options.cluster {
         (

@@ -15,6 +15,11 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(3);
 /// Time from the start of a load until a node is killed.
 const KILLED_AFTER: Duration = Duration::from_secs(3);
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Flotilla's defaults.
+const SHARDS: usize = 16;
+const REPLICAS: usize = 3;
 
 /// Running nodes. Dropping it kills them and removes their directories.
 pub(crate) struct Nodes {
@@ -25,6 +30,20 @@ impl Nodes {
     /// Starts the nodes with these sections in their configuration.
     pub(crate) fn start(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
         Self::start_with(flotilla, ClusterOptions::of(count, config))
+    }
+
+    /// Like `start`, but also waits until the shards are spread evenly.
+    pub(crate) fn start_balanced(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
+        let nodes = Self::start(flotilla, count, config)?;
+        let deadline = Instant::now() + BALANCE_TIMEOUT;
+        while !is_balanced(&nodes.cluster)? {
+            ensure!(
+                Instant::now() < deadline,
+                "the shards are not balanced after {BALANCE_TIMEOUT:?}"
+            );
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(nodes)
     }
 
     pub(crate) fn start_with(flotilla: &Path, options: ClusterOptions) -> Result<Self> {
@@ -86,4 +105,34 @@ pub(crate) fn launch(cluster: &mut Cluster) -> Result<Duration> {
     let begun = Instant::now();
     cluster.launch_all(READY_TIMEOUT)?;
     Ok(begun.elapsed())
+}
+
+/// Whether each node has its share of the leaders and replicas, and no replica is moving.
+fn is_balanced(cluster: &Cluster) -> Result<bool> {
+    let pages = metrics(cluster)?;
+    let is_even = |metric, total: usize| {
+        let share = total as f64 / pages.len() as f64;
+        let counts = Vec::from_iter(pages.iter().map(|page| sum(page, metric)));
+        counts.iter().sum::<f64>() == total as f64 && counts.iter().all(|count| (count - share).abs() < 1.0)
+    };
+    Ok(is_even("flotilla_cluster_shards_led", SHARDS)
+        && is_even(
+            "flotilla_cluster_shard_replicas",
+            SHARDS * REPLICAS.min(pages.len()),
+        ))
+}
+
+pub(crate) fn metrics(cluster: &Cluster) -> Result<Vec<String>> {
+    let nodes = cluster.all().into_iter();
+    nodes.map(|node| cluster.admin_get(node, "/metrics")).collect()
+}
+
+/// The sum of a metric over all its labels.
+pub(crate) fn sum(page: &str, metric: &str) -> f64 {
+    let series = page
+        .lines()
+        .filter(|line| line.split([' ', '{']).next() == Some(metric));
+    series
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum()
 }

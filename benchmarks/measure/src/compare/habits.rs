@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use clap::builder::ArgPredicate;
 use clap::{ValueEnum, value_parser};
 
 use super::peer::{Peer, Product};
@@ -35,12 +36,13 @@ pub(super) struct Options {
     /// builds of Flotilla.
     #[arg(long, num_args = 0.., value_delimiter = ',', conflicts_with_all = ["only", "cluster"])]
     habits: Option<Vec<Habit>>,
-    /// Sizes of the clusters for --habits, separated by commas.
-    #[arg(long, requires = "habits", value_delimiter = ',', default_values_t = NODES)]
-    nodes: Vec<usize>,
-    /// Size of the fleet for --habits.
-    #[arg(long, requires = "habits", default_value_t = DEVICES)]
-    devices: u32,
+    /// Sizes of the clusters, separated by commas [default: 3,6 for --habits, 3 for --commands]
+    #[arg(long, value_delimiter = ',', default_values_t = NODES, hide_default_value = true)]
+    #[arg(default_value_if("commands", ArgPredicate::IsPresent, "3"))]
+    pub(super) nodes: Vec<usize>,
+    /// Size of the fleet [default: 3000 for --habits, 200 for --commands]
+    #[arg(long, value_parser = value_parser!(u32).range(1..))]
+    pub(super) devices: Option<u32>,
     /// Events per second for --habits.
     #[arg(long, requires = "habits", default_value_t = RATE, value_parser = value_parser!(u32).range(1..))]
     rate: u32,
@@ -60,10 +62,14 @@ impl Options {
         habits
     }
 
+    fn devices(&self) -> u32 {
+        self.devices.unwrap_or(DEVICES)
+    }
+
     fn is_complete(&self) -> bool {
         self.chosen() == Habit::value_variants()
             && self.nodes == NODES
-            && self.devices == DEVICES
+            && self.devices() == DEVICES
             && self.rate == RATE
     }
 }
@@ -71,7 +77,7 @@ impl Options {
 pub(super) fn run(options: &super::Options) -> Result<()> {
     ensure!(options.seconds > 0, "--seconds must be at least 1");
     ensure!(
-        options.habits.rate <= options.habits.devices,
+        options.habits.rate <= options.habits.devices(),
         "--rate must not exceed --devices, or the visits of a device overlap"
     );
     fleet::raise_files_limit()?;
@@ -128,7 +134,7 @@ fn measure(
     let mut habits = options.habits.chosen();
     habits.retain(|habit| peer.product.supports(*habit));
     let start = || {
-        let started = start(peer, "", nodes, options.habits.devices, seed);
+        let started = start(peer, "", nodes, options.habits.devices(), seed);
         started.inspect_err(|error| println!("    {error:#}"))
     };
     let mut started = None;

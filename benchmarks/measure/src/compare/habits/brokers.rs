@@ -2,24 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::thread;
-use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use harness::{Cluster, free_address};
 use tempfile::TempDir;
 
 use super::load::Habit;
 use super::{nats, rabbitmq};
 use crate::compare::peer::{Peer, Product};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, metrics, sum};
 use crate::server::Server;
 
-const BALANCE_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Flotilla's defaults.
-const SHARDS: usize = 16;
-const REPLICAS: usize = 3;
 /// The kinds of work that Flotilla counts, and their metrics.
 pub(super) const WORK: [(&str, &str); 3] = [
     ("commits", "flotilla_replication_commit_duration_seconds_count"),
@@ -82,15 +75,7 @@ impl Running {
             Product::RabbitMq => rabbitmq::start(&peer.program, count).map(Self::Other),
             Product::Nats => nats::start(&peer.program, count).map(Self::Other),
             Product::Custom => {
-                let nodes = Nodes::start(&peer.program, count, config)?;
-                let deadline = Instant::now() + BALANCE_TIMEOUT;
-                while !is_balanced(&nodes.cluster)? {
-                    ensure!(
-                        Instant::now() < deadline,
-                        "the shards are not balanced after {BALANCE_TIMEOUT:?}"
-                    );
-                    thread::sleep(POLL_INTERVAL);
-                }
+                let nodes = Nodes::start_balanced(&peer.program, count, config)?;
                 Ok(Self::Flotilla(Box::new(nodes)))
             }
         }
@@ -118,34 +103,4 @@ impl Running {
         let pages = metrics(&nodes.cluster)?.concat();
         Ok(WORK.map(|(name, metric)| (name, sum(&pages, metric))).into())
     }
-}
-
-/// Whether each node has its share of the leaders and replicas, and no replica is moving.
-fn is_balanced(cluster: &Cluster) -> Result<bool> {
-    let pages = metrics(cluster)?;
-    let is_even = |metric, total: usize| {
-        let share = total as f64 / pages.len() as f64;
-        let counts = Vec::from_iter(pages.iter().map(|page| sum(page, metric)));
-        counts.iter().sum::<f64>() == total as f64 && counts.iter().all(|count| (count - share).abs() < 1.0)
-    };
-    Ok(is_even("flotilla_cluster_shards_led", SHARDS)
-        && is_even(
-            "flotilla_cluster_shard_replicas",
-            SHARDS * REPLICAS.min(pages.len()),
-        ))
-}
-
-fn metrics(cluster: &Cluster) -> Result<Vec<String>> {
-    let nodes = cluster.all().into_iter();
-    nodes.map(|node| cluster.admin_get(node, "/metrics")).collect()
-}
-
-/// The sum of a metric over all its labels.
-fn sum(page: &str, metric: &str) -> f64 {
-    let series = page
-        .lines()
-        .filter(|line| line.split([' ', '{']).next() == Some(metric));
-    series
-        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
-        .sum()
 }

@@ -67,7 +67,7 @@ pub(super) fn run(options: &Options, flotilla: &Path, chosen: &[u32]) -> Result<
 
 /// Raises the rate on one cluster until it no longer keeps up.
 fn measure(options: &Options, peer: &Peer, config: &str, habit: Habit, rates: &[u32]) -> Result<Vec<Point>> {
-    let (cluster, mut fleet) = start(peer, config, COMPARED_NODES, options.habits.devices, 1)?;
+    let (cluster, mut fleet) = start(peer, config, COMPARED_NODES, options.habits.devices(), 1)?;
     let mut points = Vec::new();
     for &rate in rates {
         let pace = Pace {

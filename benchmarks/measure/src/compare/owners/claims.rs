@@ -8,12 +8,12 @@ use harness::{Client, Cluster, ConnectOptions, Message};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::api::Api;
-use super::{NODES, percentile_ms};
+use super::NODES;
 use crate::bench::Bench;
 use crate::compare::Compared;
+use crate::compare::api::Api;
 use crate::compare::cases::Cost;
-use crate::compare::rounds::{Figures, Rounds};
+use crate::compare::rounds::{Figures, Rounds, percentile_ms};
 use crate::nodes::Nodes;
 use crate::page::{shown, table};
 
@@ -72,13 +72,14 @@ pub(super) async fn measure(mut nodes: Nodes, bench: &Bench, rounds: u64) -> Res
 
 async fn store_access(api: &Api, owners: &[Owner]) -> Result<()> {
     let back_end = json!({"name": "backend", "password": PASSWORD});
-    api.send("POST", "users", None, &back_end).await?;
+    api.send("POST", "users", &back_end).await?;
     for owner in owners {
         let pumps = Vec::from_iter((0..owner.values).map(|number| owner.pump(number)));
         let user = json!({"name": owner.name, "password": PASSWORD, "claims": {"pumps": pumps}});
-        api.send("POST", "users", None, &user).await?;
+        api.send("POST", "users", &user).await?;
     }
-    api.send("PUT", "rules", None, &json!({"items": RULES})).await
+    api.send("PUT", "rules", &json!({"items": RULES})).await?;
+    Ok(())
 }
 
 async fn log_in(cluster: &Cluster, node: usize, user: &str) -> Result<Client> {
@@ -111,7 +112,7 @@ impl Owner {
             let took = self.remove_under_load(&api, &path, &mut back_end).await?;
             self.removals.push(took);
             self.count_received(&mut app).await?;
-            api.send("PUT", &path, None, &addition).await?;
+            api.send("PUT", &path, &addition).await?;
         }
         ensure!(self.early > early_before, "no message has reached {}", self.name);
         back_end.disconnect().await?;
@@ -123,7 +124,7 @@ impl Owner {
     async fn remove_under_load(&self, api: &Api, path: &str, back_end: &mut Client) -> Result<Duration> {
         let topic = self.topic(0);
         let change = json!({"remove_claims": {"pumps": [self.pump(0)]}});
-        let mut removal = pin!(api.send("PUT", path, None, &change));
+        let mut removal = pin!(api.send("PUT", path, &change));
         let began = Instant::now();
         loop {
             back_end.send_publish(Message::new(&topic, "early")).await?;

@@ -30,24 +30,21 @@ impl Api {
         })
     }
 
-    /// Sends a request to a path below `/api/v1/`, and fails unless it succeeds.
-    pub(super) async fn send(&self, method: &str, path: &str, key: Option<&str>, body: &Value) -> Result<()> {
-        let mut request = Request::builder()
+    /// Sends a request to a path below `/api/v1/`, and returns the body of a successful answer.
+    pub(super) async fn send(&self, method: &str, path: &str, body: &Value) -> Result<String> {
+        let request = Request::builder()
             .method(method)
             .uri(format!("http://{}/api/v1/{path}", self.address))
             .header("authorization", self.authorization.as_str())
-            .header("content-type", "application/json");
-        if let Some(key) = key {
-            request = request.header("idempotency-key", key);
-        }
-        let request = request.body(body.to_string())?;
+            .header("content-type", "application/json")
+            .body(body.to_string())?;
         let agent = self.agent.clone();
-        let exchange = move || -> Result<()> {
+        let exchange = move || -> Result<String> {
             let mut response = agent.run(request)?;
             let answer = response.body_mut().read_to_string()?;
             let status = response.status();
             ensure!(status.is_success(), "the API answered {status}: {answer}");
-            Ok(())
+            Ok(answer)
         };
         tokio::task::spawn_blocking(exchange).await?
     }
