@@ -37,9 +37,6 @@ pub(crate) struct Budget {
 
 #[derive(clap::Args)]
 pub(crate) struct RestartStorm {
-    /// Chooses this task instead of the measurement of admissions.
-    #[arg(long, required = true)]
-    restart: bool,
     /// The number of clients.
     #[arg(long, default_value_t = 20_000)]
     clients: u64,
@@ -74,7 +71,7 @@ pub(crate) fn budget(options: &Budget) -> Result<()> {
     check::show(&["random_rollouts", "copies_a_backlog"], &env)
 }
 
-/// `cargo xtask storm --restart`: a fleet that reconnects at once. The clients are optimized, too.
+/// `cargo xtask storm`: a fleet that reconnects at once. The clients are optimized, too.
 pub(crate) fn restart_storm(options: &RestartStorm) -> Result<()> {
     let env = [variable("FLOTILLA_STORM_CLIENTS", options.clients)];
     let mut test = cargo();

@@ -60,7 +60,6 @@ enum Task {
     /// Checks the memory budget in rollouts and for a new node.
     Budget(loads::Budget),
     /// Restarts a broker, and reconnects all clients at once.
-    #[command(hide = true)]
     Storm(loads::RestartStorm),
     /// Measures a bridge, HTTP, PostgreSQL and Kafka.
     Integrations(loads::Program),
@@ -96,7 +95,6 @@ fn dispatch(args: &[String]) -> Result<()> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match &args[..] {
         [] => Ok(Task::command().print_help()?),
-        ["storm", "--restart", ..] => run(Task::parse()),
         ["help", task] if measure::TASKS.contains(task) => measure::run(task, &["--help"]),
         [task, options @ ..] if measure::TASKS.contains(task) => measure::run(task, options),
         _ => run(Task::parse()),

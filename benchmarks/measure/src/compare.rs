@@ -1,30 +1,31 @@
 //! `cargo xtask compare`: runs the same loads on Flotilla and on other brokers.
 
-mod api;
 mod cases;
 mod cluster;
 mod commands;
 pub(crate) mod files;
 mod habits;
-mod owners;
 pub(crate) mod peer;
 mod results;
 mod rounds;
 pub(crate) mod training;
 
 use std::num::NonZeroU64;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use clap::builder::ArgPredicate;
+use clap::value_parser;
 
 use crate::bench::Bench;
-use crate::page;
+use crate::fleet;
 use crate::programs::Flotilla;
 use cases::{CASES, Case};
 use peer::{Peer, Product};
 use results::Row;
 use rounds::Figures;
 
-#[derive(clap::Args)]
+#[derive(clap::Parser)]
 pub(crate) struct Options {
     /// Another broker: `mosquitto`, `rabbitmq`, `nats`, or NAME=COMMAND. May be repeated.
     #[arg(long = "peer", value_name = "PEER", value_parser = Peer::parse)]
@@ -41,13 +42,19 @@ pub(crate) struct Options {
     /// Measures three nodes. The only peer may be another Flotilla.
     #[arg(long, conflicts_with = "only")]
     cluster: bool,
-    /// Measures stored claims on three nodes.
-    #[arg(long, conflicts_with_all = ["only", "cluster", "habits", "peers"])]
-    owners: bool,
     /// Measures the ways to send a command: all, or those named.
     #[arg(long, num_args = 0.., value_delimiter = ',', value_name = "WAY")]
-    #[arg(conflicts_with_all = ["only", "cluster", "habits", "owners", "peers"])]
+    #[arg(conflicts_with_all = ["only", "cluster", "habits", "peers"])]
     commands: Option<Vec<commands::Way>>,
+    /// Sizes of the clusters for --habits and --commands, separated by commas [default: 3,6 for
+    /// --habits without --curve, otherwise 3]
+    #[arg(long, value_delimiter = ',', default_values_t = [3_usize, 6], hide_default_value = true)]
+    #[arg(default_value_if("commands", ArgPredicate::IsPresent, "3"))]
+    #[arg(default_value_if("curve", ArgPredicate::IsPresent, "3"))]
+    nodes: Vec<usize>,
+    /// Size of the fleet [default: 3000 for --habits, 1000 with --curve, 200 for --commands]
+    #[arg(long, value_parser = value_parser!(u32).range(1..))]
+    devices: Option<u32>,
     #[command(flatten)]
     habits: habits::Options,
     #[command(flatten)]
@@ -60,52 +67,53 @@ fn case_named(name: &str) -> Result<&'static Case> {
     case.with_context(|| format!("expected some of {}", known.join(",")))
 }
 
-/// The tables of a comparison.
-struct Compared {
-    tables: String,
-    has_own_failure: bool,
+/// The results of a comparison.
+#[derive(Default)]
+pub(crate) struct Compared {
+    pub(crate) tables: String,
+    /// The SVG of a curve.
+    pub(crate) chart: Option<String>,
+    pub(crate) has_own_failure: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<()> {
+    fleet::raise_files_limit()?;
+    let compared = measure(options, &options.flotilla.program()?)?;
+    println!("{}", compared.tables);
+    ensure!(!compared.has_own_failure, "Flotilla has failed");
+    Ok(())
+}
+
+pub(crate) fn measure(options: &Options, flotilla: &Path) -> Result<Compared> {
+    ensure!(options.seconds > 0, "--seconds must be at least 1");
     if !options.habits.chosen().is_empty() {
-        return habits::run(options);
+        return habits::run(options, flotilla);
     }
     ensure!(
         options.peers.iter().all(|peer| peer.product == Product::Custom),
         "the peers `rabbitmq` and `nats` need --habits"
     );
-    ensure!(
-        !options.cluster || options.peers.len() <= 1,
-        "--cluster takes at most one --peer: another version of Flotilla"
-    );
     let bench = Bench {
-        flotilla: options.flotilla.program()?,
+        flotilla: flotilla.to_owned(),
         seconds: options.seconds,
     };
+    let rounds = options.rounds.get();
     if let Some(ways) = &options.commands {
-        crate::fleet::raise_files_limit()?;
-        let devices = options.habits.devices.unwrap_or(commands::DEVICES);
-        for &nodes in &options.habits.nodes {
-            let table = commands::measure(&bench, ways, nodes, devices, options.rounds.get())?;
-            println!("\n{nodes} nodes, {devices} devices:\n{table}");
+        let devices = options.devices.unwrap_or(commands::DEVICES);
+        let mut compared = Compared::default();
+        for &nodes in &options.nodes {
+            compared.tables += &commands::measure(&bench, ways, nodes, devices, rounds)?;
         }
-        return Ok(());
+        return Ok(compared);
     }
-    let peer = options.peers.first();
-    let (task, compared) = if options.cluster {
-        (
-            "compare --cluster",
-            cluster::run(&bench, peer, options.rounds.get()),
-        )
-    } else if options.owners {
-        ("compare --owners", owners::run(&bench, options.rounds.get())?)
-    } else {
-        ("compare", on_single_brokers(&bench, options))
-    };
-    let is_complete = options.only.is_empty() && !compared.has_own_failure;
-    page::publish(task, &bench.flotilla, &compared.tables, is_complete)?;
-    ensure!(!compared.has_own_failure, "Flotilla has failed");
-    Ok(())
+    if options.cluster {
+        ensure!(
+            options.peers.len() <= 1,
+            "--cluster takes at most one --peer: another version of Flotilla"
+        );
+        return Ok(cluster::run(&bench, options.peers.first(), rounds));
+    }
+    Ok(on_single_brokers(&bench, options))
 }
 
 fn on_single_brokers(bench: &Bench, options: &Options) -> Compared {
@@ -119,7 +127,7 @@ fn on_single_brokers(bench: &Bench, options: &Options) -> Compared {
     for round in 1..=options.rounds.get() {
         for row in &mut rows {
             for (peer, rounds) in brokers.iter().zip(&mut row.brokers) {
-                let result = rounds.add(measure(bench, row.case, peer));
+                let result = rounds.add(measure_case(bench, row.case, peer));
                 println!(
                     "round {round}/{}: {} on {}: {result}",
                     options.rounds, row.case.name, peer.name
@@ -127,14 +135,16 @@ fn on_single_brokers(bench: &Bench, options: &Options) -> Compared {
             }
         }
     }
+    println!("{}", results::latency_table(&brokers, &rows));
     Compared {
         tables: results::tables(&brokers, &rows),
+        chart: None,
         has_own_failure: rows.iter().any(|row| row.brokers[0].failure.is_some()),
     }
 }
 
 /// Measures one case on a newly started broker.
-fn measure(bench: &Bench, case: &Case, peer: &Peer) -> Result<Figures> {
+fn measure_case(bench: &Bench, case: &Case, peer: &Peer) -> Result<Figures> {
     let directory = tempfile::tempdir()?;
     let address = harness::free_address()?;
     let mut broker = peer.start(directory.path(), address, case.is_secured)?;

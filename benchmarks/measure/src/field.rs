@@ -18,7 +18,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 
 use crate::compare::peer::Peer;
-use crate::{page, programs};
+use crate::programs;
 use broker::Broker;
 use cases::Case;
 use results::{Comparison, Moved};
@@ -73,13 +73,7 @@ fn compare(options: &Options, flotilla: &Path) -> Result<()> {
     let comparisons = tokio::runtime::Runtime::new()?.block_on(measure(&cases, &brokers, length))?;
 
     let behind = comparisons.iter().filter(|one| !one.keeps_up()).count();
-    let is_complete = options.only.is_empty() && options.seconds == SECONDS;
-    page::publish(
-        "field",
-        flotilla,
-        &results::table(&comparisons, &mosquitto.name),
-        is_complete,
-    )?;
+    println!("{}", results::table(&comparisons, &mosquitto.name));
     ensure!(behind == 0, "Flotilla is behind in {behind} cases");
     Ok(())
 }

@@ -29,7 +29,10 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts the nodes with these sections in their configuration.
     pub(crate) fn start(flotilla: &Path, count: usize, config: &str) -> Result<Self> {
-        Self::start_with(flotilla, ClusterOptions::of(count, config))
+        let mut cluster = Cluster::prepare_for(flotilla, ClusterOptions::of(count, config))?;
+        launch(&mut cluster)?;
+        thread::sleep(SETTLE);
+        Ok(Self { cluster })
     }
 
     /// Like `start`, but also waits until the shards are spread evenly.
@@ -44,13 +47,6 @@ impl Nodes {
             thread::sleep(POLL_INTERVAL);
         }
         Ok(nodes)
-    }
-
-    pub(crate) fn start_with(flotilla: &Path, options: ClusterOptions) -> Result<Self> {
-        let mut cluster = Cluster::prepare_for(flotilla, options)?;
-        launch(&mut cluster)?;
-        thread::sleep(SETTLE);
-        Ok(Self { cluster })
     }
 
     /// One value for each node, such as its address.
@@ -100,11 +96,9 @@ impl Nodes {
     }
 }
 
-/// Starts nodes that do not run. Returns the time until all are ready.
-pub(crate) fn launch(cluster: &mut Cluster) -> Result<Duration> {
-    let begun = Instant::now();
-    cluster.launch_all(READY_TIMEOUT)?;
-    Ok(begun.elapsed())
+/// Starts the nodes, and waits until all are ready.
+pub(crate) fn launch(cluster: &mut Cluster) -> Result<()> {
+    cluster.launch_all(READY_TIMEOUT)
 }
 
 /// Whether each node has its share of the leaders and replicas, and no replica is moving.

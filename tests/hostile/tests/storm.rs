@@ -1,5 +1,5 @@
 //! A whole fleet that reconnects at once. `FLOTILLA_STORM_CLIENTS` sets its size; `cargo xtask
-//! storm --restart` uses a large one.
+//! storm` uses a large one.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! The ways to send the same command to a fleet, each compared with MQTT and QoS 1.
 
+mod api;
 mod back_end;
 mod devices;
 
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
-use super::rounds::{Figure, Figures, Rounds, percentile_ms};
+use super::rounds::{Figure, Figures, Rounds};
 use crate::bench::Bench;
 use crate::nodes::Nodes;
 use crate::page::{shown, table};
@@ -16,16 +17,15 @@ use crate::server::cpu_seconds;
 use back_end::BackEnd;
 use devices::Devices;
 
-/// The size of the published measurement.
-pub(crate) const DEVICES: u32 = 200;
+pub(super) const DEVICES: u32 = 200;
 /// Only commands whose sender waits for the receipt use this topic.
 const CONFIG: &str = "[mqtt]\nreceipts = ['devices/+/confirmed']\n";
 const WARM_UP: Duration = Duration::from_millis(500);
-const HEADING: &str = "way | CPU µs | per second | p99 ms | CPU ÷ QoS 1 | rate ÷ QoS 1";
+const HEADING: &str = "CPU µs | per second | p99 ms | CPU ÷ QoS 1 | rate ÷ QoS 1";
 
 /// A way to send commands. The others are divided by the first.
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
-pub(crate) enum Way {
+pub(super) enum Way {
     Qos1,
     Keys,
     Qos2,
@@ -53,7 +53,7 @@ impl Way {
 
 /// Runs QoS 1 and the named ways, or all ways, once per round on one cluster. Returns the table.
 #[tokio::main(flavor = "current_thread")]
-pub(crate) async fn measure(
+pub(super) async fn measure(
     bench: &Bench,
     named: &[Way],
     nodes: usize,
@@ -62,6 +62,7 @@ pub(crate) async fn measure(
 ) -> Result<String> {
     let mut ways = Way::value_variants().to_vec();
     ways.retain(|way| named.is_empty() || named.contains(way) || *way == Way::Qos1);
+    let heading = format!("{nodes} nodes, {devices} devices | {HEADING}");
     let nodes = Nodes::start_balanced(&bench.flotilla, nodes, CONFIG)?;
     let devices = Devices::connect(&nodes, devices as usize).await?;
     let mut back_end = BackEnd::connect(&nodes.cluster, devices).await?;
@@ -75,7 +76,7 @@ pub(crate) async fn measure(
         }
     }
     let lines = ways.iter().zip(&rows).map(|(way, row)| line(*way, row, &rows[0]));
-    Ok(table(HEADING, lines))
+    Ok(table(&heading, lines))
 }
 
 async fn run(back_end: &mut BackEnd, way: Way, length: Duration, pids: &[u32]) -> Result<Figures> {
@@ -87,9 +88,14 @@ async fn run(back_end: &mut BackEnd, way: Way, length: Duration, pids: &[u32]) -
     Ok(Figures {
         cpu_us: Some((cpu_seconds(pids)? - cpu_before) * 1e6 / commands),
         per_second: Some(commands / began.elapsed().as_secs_f64()),
-        p99_ms: percentile_ms(&latencies, 99),
+        p99_ms: p99_ms(latencies),
         ..Figures::default()
     })
+}
+
+fn p99_ms(mut times: Vec<Duration>) -> Option<f64> {
+    times.sort_unstable();
+    Some(times.get(times.len() * 99 / 100)?.as_secs_f64() * 1e3)
 }
 
 fn line(way: Way, own: &Rounds, qos1: &Rounds) -> String {

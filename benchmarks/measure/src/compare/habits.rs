@@ -10,20 +10,19 @@ mod rabbitmq;
 mod results;
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use clap::builder::ArgPredicate;
 use clap::{ValueEnum, value_parser};
 
+use super::Compared;
 use super::peer::{Peer, Product};
-use crate::{fleet, page};
+use crate::page;
 use brokers::Running;
 use load::{Fleet, Habit, Pace};
 use results::{Results, Run, Sample};
 
-/// The size of a complete run.
-const NODES: [usize; 2] = [3, 6];
 const DEVICES: u32 = 3000;
 const RATE: u32 = 300;
 /// Other products run only on this number of nodes.
@@ -36,19 +35,20 @@ pub(super) struct Options {
     /// builds of Flotilla.
     #[arg(long, num_args = 0.., value_delimiter = ',', conflicts_with_all = ["only", "cluster"])]
     habits: Option<Vec<Habit>>,
-    /// Sizes of the clusters, separated by commas [default: 3,6 for --habits, 3 for --commands]
-    #[arg(long, value_delimiter = ',', default_values_t = NODES, hide_default_value = true)]
-    #[arg(default_value_if("commands", ArgPredicate::IsPresent, "3"))]
-    pub(super) nodes: Vec<usize>,
-    /// Size of the fleet [default: 3000 for --habits, 200 for --commands]
-    #[arg(long, value_parser = value_parser!(u32).range(1..))]
-    pub(super) devices: Option<u32>,
     /// Events per second for --habits.
     #[arg(long, requires = "habits", default_value_t = RATE, value_parser = value_parser!(u32).range(1..))]
     rate: u32,
-    /// Measures one habit at these rates, with and without rounds, on three nodes.
-    #[arg(long, requires = "habits", num_args = 0.., value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
-    curve: Option<Vec<u32>>,
+    /// Measures one habit at these rates. `max` saturates, and `HABIT:RATE` adds a row for another
+    /// habit.
+    #[arg(long, requires = "habits", value_name = "RATE", num_args = 0.., value_delimiter = ',')]
+    #[arg(value_parser = curve::Step::parse, default_missing_value = "100,500,2000,5000,max")]
+    curve: Option<Vec<curve::Step>>,
+    /// Sends the reports of --curve to a worker group, instead of one persistent session.
+    #[arg(long, requires = "curve")]
+    group: bool,
+    /// Adds a peer to --curve: the same program with `durability.rounds = false`.
+    #[arg(long, requires = "curve")]
+    without_rounds: bool,
 }
 
 impl Options {
@@ -61,32 +61,19 @@ impl Options {
         habits.retain(|habit| named.is_empty() || named.contains(habit));
         habits
     }
-
-    fn devices(&self) -> u32 {
-        self.devices.unwrap_or(DEVICES)
-    }
-
-    fn is_complete(&self) -> bool {
-        self.chosen() == Habit::value_variants()
-            && self.nodes == NODES
-            && self.devices() == DEVICES
-            && self.rate == RATE
-    }
 }
 
-pub(super) fn run(options: &super::Options) -> Result<()> {
-    ensure!(options.seconds > 0, "--seconds must be at least 1");
+pub(super) fn run(options: &super::Options, flotilla: &Path) -> Result<Compared> {
+    let mut brokers = vec![Peer::flotilla(flotilla)];
+    brokers.extend_from_slice(&options.peers);
+    if let Some(steps) = &options.habits.curve {
+        return curve::run(options, &brokers, steps);
+    }
+    let devices = options.devices.unwrap_or(DEVICES);
     ensure!(
-        options.habits.rate <= options.habits.devices(),
+        options.habits.rate <= devices,
         "--rate must not exceed --devices, or the visits of a device overlap"
     );
-    fleet::raise_files_limit()?;
-    let flotilla = options.flotilla.program()?;
-    if let Some(rates) = &options.habits.curve {
-        return curve::run(options, &flotilla, rates);
-    }
-    let mut brokers = vec![Peer::flotilla(&flotilla)];
-    brokers.extend_from_slice(&options.peers);
     let mut results = Results {
         brokers: brokers
             .iter()
@@ -95,13 +82,21 @@ pub(super) fn run(options: &super::Options) -> Result<()> {
         runs: Vec::new(),
     };
     for round in 1..=options.rounds.get() {
-        for &nodes in &options.habits.nodes {
+        for &nodes in &options.nodes {
             for (broker, peer) in brokers.iter().enumerate() {
                 if nodes != COMPARED_NODES && peer.product != Product::Custom {
                     continue;
                 }
                 println!("round {round}/{}: {} on {nodes} nodes", options.rounds, peer.name);
-                for (habit, sample) in measure(options, peer, nodes, round) {
+                let setting = Setting {
+                    peer,
+                    config: "",
+                    nodes,
+                    devices,
+                    has_group: true,
+                    seed: round,
+                };
+                for (habit, sample) in measure(options, &setting) {
                     results.runs.push(Run {
                         broker,
                         nodes,
@@ -112,35 +107,26 @@ pub(super) fn run(options: &super::Options) -> Result<()> {
             }
         }
     }
-    let has_failed = results.has_own_failure();
-    let is_complete = options.habits.is_complete() && !has_failed;
-    page::publish("compare --habits", &flotilla, &results.tables(), is_complete)?;
-    ensure!(!has_failed, "Flotilla has failed");
-    Ok(())
+    Ok(Compared {
+        tables: results.tables(),
+        chart: None,
+        has_own_failure: results.has_own_failure(),
+    })
 }
 
 /// Measures the habits on one cluster. After a failure, the remaining ones get a new cluster, which
 /// has no backlog.
-fn measure(
-    options: &super::Options,
-    peer: &Peer,
-    nodes: usize,
-    seed: u64,
-) -> Vec<(Habit, Result<Sample, String>)> {
+fn measure(options: &super::Options, setting: &Setting<'_>) -> Vec<(Habit, Result<Sample, String>)> {
     let pace = Pace {
-        rate: options.habits.rate,
+        rate: Some(options.habits.rate),
         seconds: options.seconds,
     };
     let mut habits = options.habits.chosen();
-    habits.retain(|habit| peer.product.supports(*habit));
-    let start = || {
-        let started = start(peer, "", nodes, options.habits.devices(), seed);
-        started.inspect_err(|error| println!("    {error:#}"))
-    };
+    habits.retain(|habit| setting.peer.product.supports(*habit));
     let mut started = None;
     let mut samples = Vec::new();
     for habit in habits {
-        let sample = match started.get_or_insert_with(start) {
+        let sample = match started.get_or_insert_with(|| setting.start()) {
             Ok((cluster, fleet)) => {
                 let sample = sample(cluster, fleet, habit, pace);
                 if sample.is_err() {
@@ -159,14 +145,38 @@ fn measure(
     samples
 }
 
-/// `config` has further sections for Flotilla.
-fn start(peer: &Peer, config: &str, nodes: usize, devices: u32, seed: u64) -> Result<(Running, Fleet)> {
-    let cluster = Running::start(peer, config, nodes)?;
-    let begun = Instant::now();
-    let fleet =
-        Fleet::connect(peer.product, &cluster.addresses(), devices, seed).context("connecting the fleet")?;
-    println!("    {devices} devices subscribed in {:.1?}", begun.elapsed());
-    Ok((cluster, fleet))
+/// A cluster and its fleet.
+struct Setting<'a> {
+    peer: &'a Peer,
+    /// Further sections for Flotilla.
+    config: &'a str,
+    nodes: usize,
+    devices: u32,
+    /// Flotilla delivers the reports to a worker group, instead of one persistent session.
+    has_group: bool,
+    seed: u64,
+}
+
+impl Setting<'_> {
+    /// Prints its error, too.
+    fn start(&self) -> Result<(Running, Fleet)> {
+        self.try_start().inspect_err(|error| println!("    {error:#}"))
+    }
+
+    fn try_start(&self) -> Result<(Running, Fleet)> {
+        let product = self.peer.product;
+        let cluster = Running::start(self.peer, self.config, self.nodes)?;
+        let begun = Instant::now();
+        let has_group = self.has_group && product == Product::Custom;
+        let fleet = Fleet::connect(product, &cluster.addresses(), self.devices, has_group, self.seed)
+            .context("connecting the fleet")?;
+        println!(
+            "    {} devices subscribed in {:.1?}",
+            self.devices,
+            begun.elapsed()
+        );
+        Ok((cluster, fleet))
+    }
 }
 
 /// The counts include the warm-up, because reading metrics would disturb the load.
@@ -184,14 +194,14 @@ fn sample(cluster: &Running, fleet: &mut Fleet, habit: Habit, pace: Pace) -> Res
 
 /// Runs all habits for a profile, with another fleet and pace than the measured ones.
 pub(super) fn train(addresses: &[SocketAddr]) -> Result<()> {
-    let mut fleet = Fleet::connect(Product::Custom, addresses, 800, 0)?;
+    let mut fleet = Fleet::connect(Product::Custom, addresses, 800, true, 0)?;
     for &habit in Habit::value_variants() {
         println!("    {}", habit.title());
         fleet.prepare(habit)?;
         let sample = fleet.run(
             habit,
             Pace {
-                rate: 220,
+                rate: Some(220),
                 seconds: 2,
             },
             &[],

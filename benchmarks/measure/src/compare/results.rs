@@ -32,28 +32,33 @@ impl Row {
     }
 }
 
-/// The tables of CPU time, of rates and latency, and of memory, and the runs that failed.
-pub(super) fn tables(brokers: &[Peer], rows: &[Row]) -> String {
-    let peers: String = brokers[1..]
-        .iter()
-        .map(|peer| format!(" | ÷ {}", peer.name))
-        .collect();
+/// The headings of the columns with ratios.
+fn ratio_headings(brokers: &[Peer]) -> String {
+    let peers = brokers[1..].iter();
+    peers.map(|peer| format!(" | ÷ {}", peer.name)).collect()
+}
 
+pub(super) fn latency_table(brokers: &[Peer], rows: &[Row]) -> String {
+    let lines = rows.iter().map(|row| {
+        let cells = row.cells(|run| run.p99_ms, 2);
+        format!("{} | {cells}", row.case.name)
+    });
+    table(&format!("`--only` | p99 ms{}", ratio_headings(brokers)), lines)
+}
+
+/// The tables of CPU time and of memory, and the runs that failed.
+pub(super) fn tables(brokers: &[Peer], rows: &[Row]) -> String {
+    let peers = ratio_headings(brokers);
     let cpu = rows.iter().map(|row| {
         let cells = row.cells(|run| run.cpu_us, 2);
-        format!("{} | {cells}", row.case.title)
-    });
-    let latency = rows.iter().map(|row| {
         let rate = shown(row.brokers[0].median(|run| run.per_second), 0);
-        let cells = row.cells(|run| run.p99_ms, 2);
-        format!("{} | {rate} | {cells}", row.case.name)
+        format!("{} | {cells} | {rate}", row.case.title)
     });
     let bytes: Figure = |run| run.connection_bytes;
     let idle = rows.iter().filter(|row| row.brokers[0].median(bytes).is_some());
     let memory = idle.map(|row| format!("{} | {}", row.case.title, row.cells(bytes, 0)));
 
-    let mut text = table(&format!("load | CPU µs{peers}"), cpu);
-    text += &table(&format!("`--only` | per second | p99 ms{peers}"), latency);
+    let mut text = table(&format!("load | CPU µs{peers} | per second"), cpu);
     text += &table(&format!("idle after | bytes for each connection{peers}"), memory);
     for row in rows {
         for (broker, rounds) in brokers.iter().zip(&row.brokers) {

@@ -1,7 +1,5 @@
 //! The figures of one load on one broker or cluster, round by round.
 
-use std::time::Duration;
-
 use anyhow::Result;
 
 use super::cases::Cost;
@@ -14,7 +12,6 @@ pub(super) struct Figures {
     pub(super) cpu_us: Option<f64>,
     pub(super) per_second: Option<f64>,
     pub(super) p99_ms: Option<f64>,
-    pub(super) latency_max_seconds: Option<f64>,
     pub(super) connection_bytes: Option<f64>,
 }
 
@@ -31,7 +28,6 @@ impl Figures {
             cpu_us: throughput.map(|throughput| throughput.cpu_us),
             per_second: throughput.map(|throughput| throughput.per_second),
             p99_ms: number("/latency_us/p99").map(|micros| micros / 1e3),
-            latency_max_seconds: number("/latency_us/max").map(|micros| micros / 1e6),
             connection_bytes: number("/resident_bytes_per_connection"),
         }
     }
@@ -94,26 +90,5 @@ impl Ratios {
         let least = self.0.iter().copied().fold(median, f64::min);
         let most = self.0.iter().copied().fold(median, f64::max);
         format!("{median:.2} ({least:.2}–{most:.2})")
-    }
-}
-
-/// The time in milliseconds that this percentage of the times does not exceed.
-pub(super) fn percentile_ms(times: &[Duration], percent: usize) -> Option<f64> {
-    let mut sorted = times.to_vec();
-    sorted.sort_unstable();
-    let rank = (sorted.len() * percent).div_ceil(100);
-    Some(sorted.get(rank.checked_sub(1)?)?.as_secs_f64() * 1e3)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_percentile_is_the_time_at_its_rank() {
-        let times = Vec::from_iter((1..=200).rev().map(Duration::from_secs));
-        assert_eq!(percentile_ms(&times, 50), Some(100_000.0));
-        assert_eq!(percentile_ms(&times, 99), Some(198_000.0));
-        assert_eq!(percentile_ms(&[], 99), None);
     }
 }

@@ -8,8 +8,8 @@ use harness::{Client, Cluster, ConnectOptions, LIMIT, Message, Packet};
 use serde_json::{Value, json};
 
 use super::Way;
+use super::api::Api;
 use super::devices::{CONFIRMED, Devices, PLAIN};
-use crate::compare::api::Api;
 
 /// Most commands that are unacknowledged, and most that have not reached their device.
 const WINDOW: usize = 64;
@@ -93,7 +93,7 @@ impl BackEnd {
             } else {
                 self.item(way)
             };
-            let answer: Value = serde_json::from_str(&api.send("POST", "publish", &body).await?)?;
+            let answer: Value = serde_json::from_str(&api.publish(&body).await?)?;
             // A refused command is noticed because it never arrives.
             let is_confirmed = answer["items"][0]["receipts"]["delivered"] == 1;
             ensure!(is_confirmed || way != Way::HttpReceipt, "no receipt: {answer}");

@@ -4,7 +4,7 @@ use super::curve::{Curve, Point};
 
 /// Colours that colour-blind readers can tell apart (Okabe and Ito).
 const COLOURS: [&str; 4] = ["#0072b2", "#009e73", "#e69f00", "#cc79a7"];
-const RATE_TICKS: [f64; 4] = [30.0, 300.0, 3000.0, 30_000.0];
+const RATE_TICKS: [f64; 4] = [100.0, 500.0, 2000.0, 5000.0];
 const PANEL_WIDTH: f64 = 320.0;
 const TOP: f64 = 76.0;
 const BOTTOM: f64 = 276.0;
@@ -30,7 +30,7 @@ const PANELS: [Panel; 2] = [
         title: "p99 of acknowledgements, ms",
         left: 466.0,
         figure: |point| point.p99_ms,
-        ticks: &[2.0, 20.0, 200.0, 2000.0],
+        ticks: &[0.2, 2.0, 20.0, 200.0, 2000.0],
         scale: f64::ln,
     },
 ];
@@ -86,8 +86,11 @@ impl Panel {
     fn line(&self, curve: &Curve, colour: &str) -> String {
         let mut path = String::new();
         let mut dots = String::new();
-        for point in &curve.points {
-            let x = self.x(point.rate.into());
+        for point in curve.points.iter().flatten() {
+            let Some(rate) = point.step.rate_on_curve() else {
+                continue;
+            };
+            let x = self.x(rate.into());
             let y = self.y((self.figure)(point));
             path += &format!("{x:.0},{y:.0} ");
             dots += &format!("<circle cx='{x:.0}' cy='{y:.0}' r='3' fill='{colour}'/>");

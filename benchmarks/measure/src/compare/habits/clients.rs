@@ -28,6 +28,12 @@ impl Tally {
             .push(sent.elapsed().as_secs_f64() * 1e3);
     }
 
+    /// The number of events that were acknowledged, or of those that were delivered if that is
+    /// less.
+    pub(super) fn finished(&self) -> usize {
+        self.acknowledged.min(self.delivered.len())
+    }
+
     /// An error unless all events were acknowledged and delivered.
     pub(super) fn check(&self, events: usize) -> Result<()> {
         if let Some(failure) = &self.failure {

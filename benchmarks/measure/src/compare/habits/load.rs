@@ -31,6 +31,8 @@ const SETTLE: Duration = Duration::from_secs(1);
 const LOSS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Devices that connect or disconnect together. Other products create a Raft group for each.
 const BATCH: usize = 24;
+/// Pause between two looks for finished events, in a saturating load.
+const REFILL_INTERVAL: Duration = Duration::from_millis(1);
 const OUTBOX_MAX: usize = 10_000;
 const PAYLOAD_BYTES: usize = 100;
 const WORKERS: usize = 4;
@@ -70,8 +72,8 @@ impl Habit {
 
 #[derive(Clone, Copy)]
 pub(super) struct Pace {
-    /// Events per second.
-    pub(super) rate: u32,
+    /// Events per second. `None` saturates the broker, with one open event for each device.
+    pub(super) rate: Option<u32>,
     pub(super) seconds: u64,
 }
 
@@ -95,6 +97,7 @@ impl Fleet {
         product: Product,
         addresses: &[SocketAddr],
         devices: u32,
+        has_group: bool,
         seed: u64,
     ) -> Result<Self> {
         let mut fleet = Self {
@@ -111,19 +114,20 @@ impl Fleet {
             random: SmallRng::seed_from_u64(seed),
             tally: Arc::default(),
         };
-        fleet.runtime.clone().block_on(fleet.connect_all(product))?;
+        fleet.runtime.clone().block_on(fleet.connect_all(has_group))?;
         fleet.order.shuffle(&mut fleet.random);
         Ok(fleet)
     }
 
-    async fn connect_all(&mut self, product: Product) -> Result<()> {
+    async fn connect_all(&mut self, has_group: bool) -> Result<()> {
         let application = self
             .client(0, ConnectOptions::new(self.version, "application"), None)
             .await?;
         self.backends.push(self.spawn(async { Ok(application) }));
-        let (workers, filter) = match product {
-            Product::Custom => (WORKERS, "$share/workers/devices/+/report"),
-            Product::RabbitMq | Product::Nats => (1, "devices/+/report"),
+        let (workers, filter) = if has_group {
+            (WORKERS, "$share/workers/devices/+/report")
+        } else {
+            (1, "devices/+/report")
         };
         for number in 0..workers {
             let options = ConnectOptions::new(self.version, format!("worker{number}")).persistent();
@@ -156,7 +160,7 @@ impl Fleet {
     async fn store_first_values(&mut self) -> Result<()> {
         let per_second = 1000;
         for _ in 0..self.devices.len().div_ceil(per_second / 4) {
-            self.play(Habit::Retained, per_second as u32, 0.25).await?;
+            self.play(Habit::Retained, Some(per_second as u32), 0.25).await?;
             self.await_events().await?;
         }
         Ok(())
@@ -187,16 +191,19 @@ impl Fleet {
             let first_event = self.events;
             self.play(habit, pace.rate, WARM_UP_SECONDS).await?;
             self.tally.lock().latencies.clear();
+            let events_before = self.events;
             let cpu_before = cpu_seconds(pids)?;
             let begun = Instant::now();
             self.play(habit, pace.rate, pace.seconds as f64).await?;
             self.await_events().await?;
+            let cpu = cpu_seconds(pids)? - cpu_before;
             let mut tally = self.tally.lock();
             let kinds = tally.latencies.iter_mut();
             Ok(Sample {
                 events: self.events - first_event,
                 overtime: begun.elapsed().as_secs_f64() / pace.seconds as f64 - 1.0,
-                cores: (cpu_seconds(pids)? - cpu_before) / pace.seconds as f64,
+                cores: cpu / pace.seconds as f64,
+                cpu_us: cpu * 1e6 / (self.events - events_before) as f64,
                 p99_ms: kinds
                     .map(|(kind, times)| (kind.to_string(), p99(times)))
                     .collect(),
@@ -206,30 +213,49 @@ impl Fleet {
     }
 
     /// Sorted uniform times are a Poisson process with a fixed number of events.
-    async fn play(&mut self, habit: Habit, rate: u32, seconds: f64) -> Result<()> {
+    async fn play(&mut self, habit: Habit, rate: Option<u32>, seconds: f64) -> Result<()> {
+        let Some(rate) = rate else {
+            return self.saturate(habit, seconds).await;
+        };
         let count = (f64::from(rate) * seconds) as usize;
         let mut times = Vec::from_iter((0..count).map(|_| self.random.random_range(0.0..seconds)));
         times.sort_by(f64::total_cmp);
         let begun = Instant::now();
         for time in times {
             sleep_until(begun + Duration::from_secs_f64(time)).await;
-            let device = self.order[self.events % self.order.len()];
-            let node = self.random.random_range(0..self.addresses.len());
-            let publisher = match habit {
-                Habit::Visit => &self.spawn(self.device(device, node)),
-                Habit::Command => &self.backends[0],
-                _ => &self.devices[device],
-            };
-            if publisher
-                .outbox
-                .try_send(habit.message(device, self.events))
-                .is_err()
-            {
-                return self.tally.lock().check(self.events + 1);
-            }
-            self.events += 1;
+            self.begin_event(habit)?;
         }
         sleep_until(begun + Duration::from_secs_f64(seconds)).await;
+        Ok(())
+    }
+
+    /// Keeps as many events open as there are devices. An event is open until it is both
+    /// acknowledged and delivered, so no backlog grows.
+    async fn saturate(&mut self, habit: Habit, seconds: f64) -> Result<()> {
+        let end = Instant::now() + Duration::from_secs_f64(seconds);
+        while Instant::now() < end {
+            let finished = self.tally.lock().finished();
+            while self.events < finished + self.order.len() {
+                self.begin_event(habit)?;
+            }
+            sleep(REFILL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn begin_event(&mut self, habit: Habit) -> Result<()> {
+        let device = self.order[self.events % self.order.len()];
+        let node = self.random.random_range(0..self.addresses.len());
+        let publisher = match habit {
+            Habit::Visit => &self.spawn(self.device(device, node)),
+            Habit::Command => &self.backends[0],
+            _ => &self.devices[device],
+        };
+        let message = habit.message(device, self.events);
+        if publisher.outbox.try_send(message).is_err() {
+            return self.tally.lock().check(self.events + 1);
+        }
+        self.events += 1;
         Ok(())
     }
 

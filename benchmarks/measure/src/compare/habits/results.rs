@@ -15,6 +15,8 @@ pub(super) struct Sample {
     /// Number of events, with those of the warm-up.
     pub(super) events: usize,
     pub(super) cores: f64,
+    /// CPU time for one event.
+    pub(super) cpu_us: f64,
     /// The time from the planned end to the last delivery, as a part of the planned time.
     pub(super) overtime: f64,
     /// Latency by kind of acknowledgement.
@@ -27,8 +29,9 @@ impl fmt::Display for Sample {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{:.3} cores, {:.0} % overtime",
+            "{:.3} cores, {:.0} µs each, {:.0} % overtime",
             self.cores,
+            self.cpu_us,
             self.overtime * 100.0
         )?;
         for (name, count) in &self.work {
@@ -176,6 +179,7 @@ mod tests {
             events: 1,
             overtime: 0.0,
             cores,
+            cpu_us: 0.0,
             p99_ms: [("CONNACK".into(), 9.0), ("PUBACK".into(), 4.0)].into(),
             work: [("syncs".into(), 1.5)].into(),
         };

@@ -1,10 +1,9 @@
-//! The kinds of state that grow: how each is added to a node and removed again.
+//! The kinds of state that grow: how each is added to a node.
 
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message, encoded, subscription_options};
 use mqtt_codec::{Packet, ProtocolVersion};
@@ -20,44 +19,29 @@ const READERS: u64 = 100;
 const WINDOW: u64 = 500;
 const PAYLOAD: &str = "0123456789abcdef";
 
-#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
+#[derive(Clone, Copy)]
 pub(super) enum Kind {
     Retained,
     Filters,
     References,
-    Timers,
 }
 
-/// A node, and the amount to add or remove.
+/// A node, and the amount to add.
 pub(super) struct Load {
     address: SocketAddr,
     size: u64,
-    /// The Unix time at which all timers are due.
-    due_s: u64,
 }
 
 impl Load {
-    pub(super) fn new(address: SocketAddr, size: u64) -> Result<Self> {
-        // Time to set the timers, and for the node to settle.
-        let due_s = unix_time()?.as_secs() + 20 + size / 40_000;
-        Ok(Self { address, size, due_s })
+    pub(super) fn new(address: SocketAddr, size: u64) -> Self {
+        Self { address, size }
     }
 
     pub(super) async fn add(&self, kind: Kind) -> Result<()> {
         match kind {
-            Kind::Retained => self.retain(PAYLOAD).await,
+            Kind::Retained => self.retain().await,
             Kind::Filters => self.subscribe().await,
             Kind::References => self.queue().await,
-            Kind::Timers => self.set_timers().await,
-        }
-    }
-
-    pub(super) async fn remove(&self, kind: Kind) -> Result<()> {
-        match kind {
-            Kind::Retained => self.retain("").await,
-            Kind::Filters => self.end_sessions(self.size.div_ceil(FILTERS_OF_SESSION)).await,
-            Kind::References => self.end_sessions(READERS).await,
-            Kind::Timers => self.await_timers().await,
         }
     }
 
@@ -66,51 +50,13 @@ impl Load {
         Client::connect(self.address, options.persistent_if(is_persistent)).await
     }
 
-    /// Connects this many clients with a clean session, which removes the stored one.
-    async fn end_sessions(&self, clients: u64) -> Result<()> {
-        share(clients, async |numbers| {
-            for number in numbers {
-                self.connect(number, false).await?.disconnect().await?;
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    async fn retain(&self, payload: &str) -> Result<()> {
-        let message = |number| Message::new(&format!("growth/{}/{number}", number % 1_000), payload).retain();
+    async fn retain(&self) -> Result<()> {
+        let message = |number| Message::new(&format!("growth/{}/{number}", number % 1_000), PAYLOAD).retain();
         share(self.size, async |numbers| {
             let client = self.connect(numbers.start, false).await?;
             publish_all(client, numbers, message).await
         })
         .await
-    }
-
-    async fn set_timers(&self) -> Result<()> {
-        let topic = |number| format!("$delayed/{}/growth/{}/{number}", self.due_s, number % 1_000);
-        share(self.size, async |numbers| {
-            let client = self.connect(numbers.start, false).await?;
-            publish_all(client, numbers, |number| Message::new(&topic(number), PAYLOAD)).await
-        })
-        .await
-    }
-
-    /// Receives every thousandth timer's message.
-    async fn await_timers(&self) -> Result<()> {
-        let mut client = self.connect(0, false).await?;
-        client
-            .subscribe_many(&[("growth/0/+", subscription_options(0))], None)
-            .await?;
-        let due = Duration::from_secs(self.due_s);
-        tokio::time::sleep(
-            due.checked_sub(unix_time()?)
-                .context("the timers were due before all were set")?,
-        )
-        .await;
-        for _ in 0..self.size.div_ceil(1_000) {
-            client.expect_publish().await?;
-        }
-        client.disconnect().await
     }
 
     async fn subscribe(&self) -> Result<()> {
@@ -137,14 +83,6 @@ impl Load {
         })
         .await
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "timers are set for a time of the wall clock"
-)]
-fn unix_time() -> Result<Duration> {
-    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?)
 }
 
 /// Subscribes with QoS 1, and disconnects.

@@ -25,7 +25,6 @@ pub(super) struct Rates {
     pub(super) offered: f64,
     pub(super) admitted: f64,
     pub(super) broker_cores: f64,
-    pub(super) generator_cores: f64,
 }
 
 /// The start of a measured period.
@@ -33,7 +32,6 @@ struct Meter {
     began: Instant,
     broker_pid: u32,
     broker_seconds: f64,
-    generator_seconds: f64,
 }
 
 impl Meter {
@@ -44,7 +42,6 @@ impl Meter {
             began: Instant::now(),
             broker_pid,
             broker_seconds: cpu_seconds(&[broker_pid])?,
-            generator_seconds: cpu_seconds(&[std::process::id()])?,
         })
     }
 
@@ -54,7 +51,6 @@ impl Meter {
             offered: f64::from(fleet.offered.load(Relaxed)) / seconds,
             admitted: f64::from(fleet.admitted.load(Relaxed)) / seconds,
             broker_cores: (cpu_seconds(&[self.broker_pid])? - self.broker_seconds) / seconds,
-            generator_cores: (cpu_seconds(&[std::process::id()])? - self.generator_seconds) / seconds,
         })
     }
 }

@@ -30,11 +30,11 @@ impl Api {
         })
     }
 
-    /// Sends a request to a path below `/api/v1/`, and returns the body of a successful answer.
-    pub(super) async fn send(&self, method: &str, path: &str, body: &Value) -> Result<String> {
+    /// Publishes messages, and returns the body of a successful answer.
+    pub(super) async fn publish(&self, body: &Value) -> Result<String> {
         let request = Request::builder()
-            .method(method)
-            .uri(format!("http://{}/api/v1/{path}", self.address))
+            .method("POST")
+            .uri(format!("http://{}/api/v1/publish", self.address))
             .header("authorization", self.authorization.as_str())
             .header("content-type", "application/json")
             .body(body.to_string())?;
