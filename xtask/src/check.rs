@@ -20,8 +20,8 @@ use test_tools::cargo::OTHER_PROGRAM;
 
 pub(crate) use self::lints::fix;
 use self::nextest::Build;
+pub(crate) use self::plan::UPGRADES;
 use self::plan::{CI, FULL, Load, Part, PartKind};
-pub(crate) use self::plan::{KAFKA, UPGRADES};
 use self::run::Run;
 pub(crate) use self::update::update;
 use crate::{fuzz, measure, release, step, tools, upgrade};
@@ -35,7 +35,7 @@ pub(crate) fn test(names: &[String], is_shown: bool) -> Result<()> {
     if is_shown {
         return show(&names, &[]);
     }
-    let build = build::named(&names, &[])?;
+    let build = build::named(&names)?;
     let mut run = Run::default();
     run.add(&build, &build.tests, None, false)?;
     run.start(false)
@@ -44,12 +44,7 @@ pub(crate) fn test(names: &[String], is_shown: bool) -> Result<()> {
 /// Runs the tests whose full names contain one of `names`, one by one, and shows their output. This
 /// includes measurements, which are ignored otherwise.
 pub(crate) fn show(names: &[&str], env: &[(&str, OsString)]) -> Result<()> {
-    show_with(names, &[], env)
-}
-
-/// Like `show`, for tests that need these features.
-pub(crate) fn show_with(names: &[&str], features: &[&str], env: &[(&str, OsString)]) -> Result<()> {
-    let build = build::named(names, features)?;
+    let build = build::named(names)?;
     let mut command = build.run_command(&build.tests, Load::Light, "show")?;
     command.arg("--no-capture").envs(env.iter().cloned());
     let status = command

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
+use crate::check;
 use crate::step::{self, cargo};
-use crate::{check, tools};
 
 #[derive(clap::Args)]
 pub(crate) struct Crash {
@@ -85,40 +85,28 @@ pub(crate) fn restart_storm(options: &RestartStorm) -> Result<()> {
 
 /// `cargo xtask users`: three nodes with a million stored users.
 pub(crate) fn users(program: &Program) -> Result<()> {
-    let env = [("FLOTILLA_PROGRAM", measured_program(program, "")?.into())];
+    let env = [("FLOTILLA_PROGRAM", measured_program(program)?.into())];
     check::show(&["tests/cluster::many_users::"], &env)
 }
 
 /// `cargo xtask restore`: a million sessions go into three nodes, and are backed up again.
 pub(crate) fn restore(program: &Program) -> Result<()> {
-    let env = [("FLOTILLA_TEST_PROGRAM", measured_program(program, "")?.into())];
+    let env = [("FLOTILLA_TEST_PROGRAM", measured_program(program)?.into())];
     check::show(&["a_million_sessions_are_restored"], &env)
-}
-
-/// `cargo xtask integrations`: the rate of each kind of target.
-pub(crate) fn integrations(program: &Program) -> Result<()> {
-    let needed = "mosquitto postgresql c++ cmake pkg-config libssl kcat openssl javac apache-kafka";
-    tools::install(&Vec::from_iter(needed.split(' ')))?;
-    let env = [("FLOTILLA_PROGRAM", measured_program(program, "kafka")?.into())];
-    check::show_with(
-        &["what_each_target_carries", "what_kafka_carries"],
-        check::KAFKA,
-        &env,
-    )
 }
 
 fn variable(name: &str, number: u64) -> (&str, OsString) {
     (name, number.to_string().into())
 }
 
-/// The program after `--flotilla`, or else a new release build with these features.
-fn measured_program(program: &Program, features: &str) -> Result<PathBuf> {
+/// The program after `--flotilla`, or else a new release build.
+fn measured_program(program: &Program) -> Result<PathBuf> {
     if let Some(path) = &program.flotilla {
         return std::fs::canonicalize(path).with_context(|| format!("the program {path}"));
     }
     step::run(
         "release build",
-        cargo().args(["build", "--release", "-p", "flotilla", "--features", features]),
+        cargo().args(["build", "--release", "-p", "flotilla"]),
     )?;
     Ok(step::target_dir().join("release/flotilla"))
 }

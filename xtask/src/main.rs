@@ -61,8 +61,6 @@ enum Task {
     Budget(loads::Budget),
     /// Restarts a broker, and reconnects all clients at once.
     Storm(loads::RestartStorm),
-    /// Measures a bridge, HTTP, PostgreSQL and Kafka.
-    Integrations(loads::Program),
     /// Imports and exports a million users, and replaces a node.
     Users(loads::Program),
     /// Restores a million sessions into three nodes, and backs them up.
@@ -117,7 +115,6 @@ fn run(task: Task) -> Result<()> {
         Task::Hostile(options) => loads::hostile(&options),
         Task::Budget(options) => loads::budget(&options),
         Task::Storm(options) => loads::restart_storm(&options),
-        Task::Integrations(program) => loads::integrations(&program),
         Task::Users(program) => loads::users(&program),
         Task::Restore(program) => loads::restore(&program),
         Task::Release(options) => release::run(&options),

@@ -5,7 +5,6 @@ mod consume;
 mod fates;
 mod login;
 mod offsets;
-mod rates;
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -13,7 +13,6 @@ mod http;
 mod ids;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod measure;
 mod neighbours;
 mod oauth;
 mod operations;

@@ -11,11 +11,6 @@ use tokio::task::block_in_place;
 use crate::common::*;
 use crate::story::{self, PASSWORD, Target};
 
-/// The keys of an integration with the default table, besides `from`.
-pub(crate) fn default_keys(postgres: &Postgres) -> String {
-    keys(postgres.address, "?sslmode=disable").replace("from = ['data/#']", "")
-}
-
 /// A PgBouncer in transaction mode that gives each transaction another connection.
 async fn pgbouncer(postgres: &Postgres) -> Result<(Daemon, SocketAddr)> {
     let (address, folder) = (free_address()?, postgres.folder());

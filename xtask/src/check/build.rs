@@ -8,10 +8,10 @@ use super::targets::{self, Target};
 use crate::step::{self, cargo};
 
 /// Builds and lists the tests whose full names contain one of `names`.
-pub(crate) fn named(names: &[&str], features: &[&str]) -> Result<Build> {
+pub(crate) fn named(names: &[&str]) -> Result<Build> {
     let contains = |test: &str, name: &str| plan::matches(&format!("*{name}"), test);
     let is_named = |test: &str| names.iter().any(|name| contains(test, name));
-    let mut build = of_targets(&targets::with_test(is_named)?, features)?;
+    let mut build = of_targets(&targets::with_test(is_named)?, &[])?;
     build.tests.retain(|test| is_named(&test.full_name));
     for name in names {
         ensure!(

@@ -30,7 +30,7 @@ const STAGES: [&[&str]; 3] = [
 pub(crate) fn update() -> Result<()> {
     tools::install(&["helm", "readme-generator"])?;
     for names in STAGES {
-        let build = build::named(names, &[])?;
+        let build = build::named(names)?;
         let mut run = Run::default();
         for job in run.add(&build, &build.tests, None, false)? {
             job.command.env("FLOTILLA_UPDATE", "1");
