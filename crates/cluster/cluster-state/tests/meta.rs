@@ -125,7 +125,7 @@ fn a_node_that_is_down_has_no_routes_and_needs_a_new_incarnation() {
     meta.apply(node_route("a", 1, true));
     meta.apply(shard_route("a", 3, true, 1));
     assert!(meta.apply(down(1, 1)));
-    assert!(meta.effects.contains(&MetaEffect::MemberDown));
+    assert!(meta.effects.contains(&MetaEffect::MembersChanged));
     assert!(meta.state.member(1).is_some_and(|member| member.down));
     assert_eq!(meta.destinations("a"), [Destination::Shard(3)]);
     assert!(meta.apply(down(1, 1)) && meta.effects.is_empty(), "repeated");
@@ -256,7 +256,7 @@ fn a_leaving_node_is_still_leaving_after_a_restart() {
     let mut meta = Meta::new();
     assert!(!meta.apply(leave(9)));
     assert!(meta.apply(leave(1)));
-    assert_eq!(meta.effects, [MetaEffect::MemberLeaving]);
+    assert_eq!(meta.effects, [MetaEffect::MembersChanged]);
     assert!(meta.apply(leave(1)) && meta.effects.is_empty(), "repeated");
     let again = Member {
         address: "elsewhere:1".into(),
@@ -290,8 +290,8 @@ fn a_node_with_an_empty_disk_replaces_the_lost_node_of_its_name() {
         meta.effects,
         [
             MetaEffect::ShardPlaced,
-            MetaEffect::MemberRetired,
-            MetaEffect::MemberJoined,
+            MetaEffect::MembersChanged,
+            MetaEffect::MembersChanged,
         ]
     );
     meta.restart();

@@ -53,7 +53,7 @@ impl MetaState {
         }
         self.members.insert(node, member);
         self.dirty.members.insert(node);
-        effects.push(MetaEffect::MemberJoined);
+        effects.push(MetaEffect::MembersChanged);
         Ok(())
     }
 
@@ -92,7 +92,7 @@ impl MetaState {
         let node = member.node;
         self.dirty.members.insert(node);
         self.forget_connections(node, effects);
-        effects.push(MetaEffect::MemberDown);
+        effects.push(MetaEffect::MembersChanged);
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl MetaState {
         if !member.leaving {
             member.leaving = true;
             self.dirty.members.insert(node);
-            effects.push(MetaEffect::MemberLeaving);
+            effects.push(MetaEffect::MembersChanged);
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ impl MetaState {
         self.forget_connections(node, effects);
         self.dirty.members.insert(node);
         self.dirty.cluster = true;
-        effects.push(MetaEffect::MemberRetired);
+        effects.push(MetaEffect::MembersChanged);
     }
 
     /// Removes a node from the placement of all shards, or replaces it with another one.

@@ -42,14 +42,8 @@ use shares::Shares;
 /// Changes that this node must react to after a command of the meta group.
 #[derive(Clone, PartialEq, Debug)]
 pub enum MetaEffect {
-    /// A node joined, or restarted.
-    MemberJoined,
-    /// An incarnation of a node was declared down.
-    MemberDown,
-    /// A node starts to leave: its replicas move to other nodes.
-    MemberLeaving,
-    /// A node was removed permanently.
-    MemberRetired,
+    /// A node joined, restarted, was declared down, began to leave, or was removed.
+    MembersChanged,
     /// The placement of a shard changed.
     ShardPlaced,
     /// The destinations of some topics changed.

@@ -262,11 +262,7 @@ impl Meta {
                     member,
                     added,
                 } => self.observer.share_member(&filter, &member, added),
-                MetaEffect::MemberJoined
-                | MetaEffect::MemberDown
-                | MetaEffect::MemberLeaving
-                | MetaEffect::MemberRetired
-                | MetaEffect::ShardPlaced => changed = true,
+                MetaEffect::MembersChanged | MetaEffect::ShardPlaced => changed = true,
             }
         }
         if changed {
