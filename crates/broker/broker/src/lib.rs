@@ -24,6 +24,7 @@ pub use net::ListenerError;
 pub use net::certificates;
 pub use net::proxy_protocol;
 pub use net::tls::certificate_risk;
+pub use net::websocket::{host_name, is_this_machine};
 #[doc(hidden)]
 pub use net::websocket_frames::websocket_payloads;
 pub use ops::operator;

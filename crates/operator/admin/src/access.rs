@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use broker::auth::revoked_tokens::{revoked_ms, static_token_ban};
 use broker::operator::Operator;
+use broker::{host_name, is_this_machine};
 use cluster::proto::BoundToken;
 use cluster::{Clock, SystemClock};
 use futures_util::{Stream, StreamExt};
@@ -452,7 +453,7 @@ fn check_local(peer: Peer, headers: &HeaderMap) -> Result<(), &'static str> {
     }
     // Protects from DNS rebinding: a web page whose host name resolves to this machine still sends
     // its own name.
-    if !is_this_machine(host(headers)) {
+    if !is_this_machine(host_name(host(headers))) {
         return Err("the host has to be localhost, 127.0.0.1 or [::1]");
     }
     if is_foreign_page(headers) {
@@ -470,22 +471,6 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
 fn host(headers: &HeaderMap) -> &str {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     host.unwrap_or("")
-}
-
-/// The host in `host:port` or `[::1]:9100`.
-pub(crate) fn host_name(host: &str) -> &str {
-    match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        Some((inner, _)) => inner,
-        None => host.split(':').next().unwrap_or(host),
-    }
-}
-
-fn is_this_machine(host: &str) -> bool {
-    let name = host_name(host);
-    let loopback = name
-        .parse::<IpAddr>()
-        .is_ok_and(|ip| ip.to_canonical().is_loopback());
-    loopback || name.eq_ignore_ascii_case("localhost")
 }
 
 /// Whether a browser sent the request for a web page from another host. The dashboard comes from

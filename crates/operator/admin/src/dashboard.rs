@@ -6,8 +6,8 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use broker::host_name;
 
-use crate::access::host_name;
 use crate::node::NodeCell;
 
 const INDEX: &str = include_str!("dashboard/index.html");

@@ -113,14 +113,15 @@ fn foreign_page(listener: &Listener, permits_anonymous: bool, headers: &HeaderMa
 }
 
 /// The host name or address in `host:port` or `[::1]:port`.
-fn host_name(host: &str) -> &str {
+pub fn host_name(host: &str) -> &str {
     match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((inner, _)) => inner,
         None => host.split(':').next().unwrap_or(host),
     }
 }
 
-fn is_this_machine(name: &str) -> bool {
+/// Whether a host name without a port is `localhost` or a loopback address.
+pub fn is_this_machine(name: &str) -> bool {
     let loopback = name
         .parse::<IpAddr>()
         .is_ok_and(|ip| ip.to_canonical().is_loopback());
