@@ -45,7 +45,7 @@ async fn start(config: Config) -> Cluster {
 async fn start_noting(config: Config) -> (Cluster, Arc<Notes>) {
     let notes = Arc::new(Notes::default());
     (
-        Cluster::start(config, Arc::new(SystemClock::new()), notes.clone())
+        Cluster::start(config, Arc::new(SystemClock::default()), notes.clone())
             .await
             .unwrap(),
         notes,
@@ -525,7 +525,7 @@ async fn a_second_process_is_refused_and_so_is_another_number_of_shards() {
     };
     let again = Cluster::start(
         impatient,
-        Arc::new(SystemClock::new()),
+        Arc::new(SystemClock::default()),
         Arc::new(Notes::default()),
     )
     .await;
@@ -540,7 +540,7 @@ async fn a_second_process_is_refused_and_so_is_another_number_of_shards() {
         shards: 3,
         ..config(dir.path())
     };
-    let differs = Cluster::start(more, Arc::new(SystemClock::new()), Arc::new(Notes::default())).await;
+    let differs = Cluster::start(more, Arc::new(SystemClock::default()), Arc::new(Notes::default())).await;
 
     assert!(matches!(
         differs,

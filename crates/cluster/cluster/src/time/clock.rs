@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::cluster_clock::ClusterClock;
 
@@ -40,31 +40,9 @@ pub struct SinceBoot {
 }
 
 /// The system's wall clock. When it is set back, this clock stands still until it has caught up.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SystemClock {
-    started: Instant,
     latest_ms: AtomicU64,
-}
-
-impl SystemClock {
-    /// Starts at the system's current time.
-    pub fn new() -> Self {
-        Self {
-            started: Instant::now(),
-            latest_ms: AtomicU64::new(0),
-        }
-    }
-
-    /// Age of this clock, used as the process's uptime.
-    pub fn uptime(&self) -> std::time::Duration {
-        self.started.elapsed()
-    }
-}
-
-impl Default for SystemClock {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl Clock for SystemClock {
@@ -101,7 +79,7 @@ mod tests {
 
     #[test]
     fn the_clock_does_not_go_back_when_the_system_clock_is_set_back() {
-        let clock = SystemClock::new();
+        let clock = SystemClock::default();
         let now = clock.now_ms();
         clock.latest_ms.store(now + 60_000, Ordering::Relaxed);
 
@@ -114,11 +92,11 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn time_since_boot_advances_with_real_time() {
-        let clock = SystemClock::new();
+        let clock = SystemClock::default();
         // The thread may pause between two readings, so one span encloses them and one lies within.
-        let outer = Instant::now();
+        let outer = std::time::Instant::now();
         let before = clock.since_boot().unwrap();
-        let inner = Instant::now();
+        let inner = std::time::Instant::now();
         let mut inner_ms = 0;
         let mut after = before.clone();
         while after.ms < before.ms + 20 {

@@ -163,7 +163,7 @@ impl Fleet {
             ..Config::default()
         };
         let notes = Arc::new(Notes::default());
-        let cluster = Cluster::start(config, Arc::new(SystemClock::new()), notes.clone());
+        let cluster = Cluster::start(config, Arc::new(SystemClock::default()), notes.clone());
         Ok(Node {
             cluster: cluster.await?,
             notes,

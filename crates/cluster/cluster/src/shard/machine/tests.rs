@@ -45,7 +45,7 @@ pub(super) async fn single_shard() -> (TempDir, Cluster) {
         shards: 1,
         ..Config::default()
     };
-    let cluster = Cluster::start(config, Arc::new(SystemClock::new()), Arc::new(Nobody)).await;
+    let cluster = Cluster::start(config, Arc::new(SystemClock::default()), Arc::new(Nobody)).await;
     (files, cluster.unwrap())
 }
 
