@@ -120,20 +120,15 @@ pub trait Observer: Send + Sync + 'static {
     /// connection or an older one with 0x8E.
     fn owner_lost(&self, client: &str, epoch: Epoch);
     /// A connection has ended because its node is down.
-    fn owner_down(&self, client: &str, connection: PastConnection) {
-        let _ = (client, connection);
-    }
+    fn owner_down(&self, _client: &str, _connection: PastConnection) {}
     /// The id that a message has in its receipts, if any. It is among its MQTT properties.
-    fn receipt_id(&self, message: &cluster_proto::Publication) -> Option<String> {
-        let _ = message;
+    fn receipt_id(&self, _message: &cluster_proto::Publication) -> Option<String> {
         None
     }
     /// A session was deleted.
     fn session_ended(&self, client: &str, reason: EndReason);
     /// A session with this expiry interval has expired, in a shard that this node leads.
-    fn session_expired(&self, client: &str, expiry_s: u32, is_capped: bool) {
-        let _ = (client, expiry_s, is_capped);
-    }
+    fn session_expired(&self, _client: &str, _expiry_s: u32, _is_capped: bool) {}
     /// This node has ended a session after a long absence, because `limit` was nearly used up.
     fn session_forgotten(&self, _client: &str, _away_ms: u64, _limit: &'static str) {}
 
@@ -144,15 +139,12 @@ pub trait Observer: Send + Sync + 'static {
     fn forwarded(&self, from: NodeId, messages: Vec<ForwardMessage>);
     /// Publishes retained messages for another node. This node leads their shards. Call `answer`
     /// when all destinations have answered; dropping it reports a failure.
-    fn publish_retained(&self, messages: Vec<RetainedMessage>, answer: RetainedDone) {
-        drop((messages, answer));
-    }
+    fn publish_retained(&self, _messages: Vec<RetainedMessage>, _answer: RetainedDone) {}
     /// Closes the client's connection if its epoch is at most `epoch`.
     fn kick(&self, client: &str, epoch: Epoch, by: KickedBy) -> Option<Kicked>;
     /// A node is down. Returns the shared subscriptions whose pending messages in this shard can be
     /// sent to other members: those that have members connected to other nodes.
-    fn shares_left_behind(&self, shard: ShardId, node: NodeId) -> Vec<String> {
-        let _ = (shard, node);
+    fn shares_left_behind(&self, _shard: ShardId, _node: NodeId) -> Vec<String> {
         Vec::new()
     }
 
@@ -196,24 +188,20 @@ pub trait Observer: Send + Sync + 'static {
     }
     /// Asks `count` clients to reconnect to other nodes, at this rate. Returns false if such a
     /// request is still in progress.
-    fn move_clients(&self, count: u64, per_second: u32) -> bool {
-        let _ = (count, per_second);
+    fn move_clients(&self, _count: u64, _per_second: u32) -> bool {
         false
     }
     /// Details of a client that is connected to this node.
-    fn connection(&self, client: &str) -> ConnectionFacts {
-        let _ = client;
+    fn connection(&self, _client: &str) -> ConnectionFacts {
         ConnectionFacts::default()
     }
     /// Answers an operator's question about this node's clients. Questions that search all
     /// connections are asked on a thread that may block.
-    fn answer(&self, question: &Question) -> Inspected {
-        let _ = question;
+    fn answer(&self, _question: &Question) -> Inspected {
         Inspected::default()
     }
     /// Begins to change a subscription of a connected client. The result is a reason code.
-    fn change_subscription(&self, change: &ChangeSubscription) -> Option<oneshot::Receiver<u32>> {
-        let _ = change;
+    fn change_subscription(&self, _change: &ChangeSubscription) -> Option<oneshot::Receiver<u32>> {
         None
     }
 }
