@@ -76,6 +76,13 @@ pub enum StartError {
     },
 }
 
+impl StartError {
+    pub(crate) fn of_group(group: u64, reason: impl ToString) -> Self {
+        let reason = reason.to_string();
+        Self::Group { group, reason }
+    }
+}
+
 impl From<StorageError> for StartError {
     fn from(error: StorageError) -> Self {
         if error.is_damage() {

@@ -15,7 +15,7 @@ use cluster_state::{Partition, ShardState};
 use futures_util::future::{join_all, try_join_all};
 
 use super::Node;
-use crate::base::{ProposeError, StartError, protocol};
+use crate::base::{StartError, protocol};
 use crate::local::LifeEvent;
 use crate::raft::{META_GROUP, group_of};
 use crate::shard::{Slot, command, retained_source};
@@ -25,11 +25,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of corrections of readers that wait for their commit at once.
 const REWINDS_MAX: usize = 256;
 
-fn meta_failed(error: ProposeError) -> StartError {
-    StartError::Group {
-        group: META_GROUP,
-        reason: error.to_string(),
-    }
+fn meta_failed(error: impl ToString) -> StartError {
+    StartError::of_group(META_GROUP, error)
 }
 
 impl Node {
@@ -57,10 +54,7 @@ impl Node {
         raised.map_err(meta_failed)?;
         self.membership.handle(LifeEvent::Joined);
         if !self.meta.declare_settings().await {
-            return Err(StartError::Group {
-                group: META_GROUP,
-                reason: "the node's settings were not stored".to_owned(),
-            });
+            return Err(meta_failed("the node's settings were not stored"));
         }
         for slot in self
             .shards
@@ -196,10 +190,8 @@ impl Node {
     /// Commits a command without which the node must not serve.
     async fn correct(&self, shard: ShardId, correction: ShardCommand) -> Result<(), StartError> {
         let answer = self.shards.request(shard, correction).await;
-        answer.map(drop).map_err(|error| StartError::Group {
-            group: group_of(shard),
-            reason: error.to_string(),
-        })
+        answer.map_err(|error| StartError::of_group(group_of(shard), error))?;
+        Ok(())
     }
 
     /// Ends the connections of the node's earlier incarnations in all shards: their wills and

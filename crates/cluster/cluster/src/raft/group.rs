@@ -463,10 +463,7 @@ impl<M: Machine> RaftGroup<M> {
     }
 
     fn failed(&self, error: impl ToString) -> StartError {
-        StartError::Group {
-            group: self.id,
-            reason: error.to_string(),
-        }
+        StartError::of_group(self.id, error)
     }
 
     /// Whether this node leads the group, as far as it knows.
