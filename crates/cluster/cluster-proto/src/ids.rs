@@ -71,6 +71,17 @@ impl From<ShardId> for usize {
     }
 }
 
+impl crate::NodeDown {
+    /// The end of a node's incarnations up to this one.
+    pub fn of(node: u64, incarnation: u64) -> Self {
+        Self {
+            node,
+            incarnation,
+            ..Self::default()
+        }
+    }
+}
+
 macro_rules! with_node_id {
     ($($message:ident),+) => {$(
         impl crate::$message {

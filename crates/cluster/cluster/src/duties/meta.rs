@@ -149,11 +149,7 @@ impl Duties<'_> {
                 symptom = self.health.finding(node).map(|finding| symptom_name(finding.symptom())),
                 "a node is silent or sick: declared down"
             );
-            let down = NodeDown {
-                node: node.0,
-                incarnation: member.incarnation,
-                ..NodeDown::default()
-            };
+            let down = NodeDown::of(node.0, member.incarnation);
             let _ = self.meta.propose(Command::NodeDown(down), META_TIMEOUT).await;
         }
     }

@@ -197,11 +197,7 @@ impl Node {
     /// Ends the connections of the node's earlier incarnations in all shards: their wills and
     /// session expiry start now.
     async fn end_earlier_connections(&self) {
-        let earlier = NodeDown {
-            node: self.local.id.0,
-            incarnation: self.local.identity.incarnation().0 - 1,
-            ..NodeDown::default()
-        };
+        let earlier = NodeDown::of(self.local.id.0, self.local.identity.incarnation().0 - 1);
         let slots = self.shards.slots.iter();
         join_all(slots.map(|slot| self.end_connections_in(slot, &earlier))).await;
     }
@@ -216,11 +212,7 @@ impl Node {
                 .meta
                 .read(|state| state.member(node).is_none() && !state.is_retired(node))
             {
-                let down = NodeDown {
-                    node,
-                    incarnation,
-                    ..NodeDown::default()
-                };
+                let down = NodeDown::of(node, incarnation);
                 self.end_connections_in(slot, &down).await;
             }
         }

@@ -65,11 +65,7 @@ impl Sessions {
             Some(member) => Some(member.incarnation.saturating_sub(1)),
             None => state.is_retired(node).then_some(u64::MAX),
         })?;
-        (incarnation <= last).then_some(NodeDown {
-            node,
-            incarnation: last,
-            ..NodeDown::default()
-        })
+        (incarnation <= last).then_some(NodeDown::of(node, last))
     }
 
     /// The next commands that end connections of a node's ended incarnations: one command for each
