@@ -75,6 +75,13 @@ impl Measure {
     }
 }
 
+impl Amount {
+    /// A number of items, and their size together.
+    pub fn new(count: u64, bytes: u64) -> Self {
+        Self { count, bytes }
+    }
+}
+
 impl Add for Amount {
     type Output = Self;
 

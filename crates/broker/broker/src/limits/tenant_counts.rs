@@ -34,10 +34,7 @@ impl Volume {
     }
 
     fn amount(&self) -> Amount {
-        Amount {
-            count: self.messages.load(Relaxed),
-            bytes: self.bytes.load(Relaxed),
-        }
+        Amount::new(self.messages.load(Relaxed), self.bytes.load(Relaxed))
     }
 }
 

@@ -129,10 +129,7 @@ impl Tenant {
             bytes_max: quotas.retained_bytes_max.get(),
             limit: Limited::RetainedPerTenant,
             timers_limit: Limited::TimersPerTenant,
-            timers_max: Amount {
-                count: quotas.timers_max.into(),
-                bytes: quotas.timer_bytes_max.get(),
-            },
+            timers_max: Amount::new(quotas.timers_max.into(), quotas.timer_bytes_max.get()),
         }
     }
 

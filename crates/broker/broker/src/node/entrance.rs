@@ -310,10 +310,7 @@ impl Node {
                 count: limits.retained_messages_max.into(),
                 bytes: limits.retained_bytes_max.get(),
             },
-            timers: Amount {
-                count: limits.timers_max.into(),
-                bytes: limits.timer_bytes_max.get(),
-            },
+            timers: Amount::new(limits.timers_max.into(), limits.timer_bytes_max.get()),
         }
     }
 

@@ -195,10 +195,7 @@ impl Table {
                 .collect();
             ranks.select_nth_unstable(KEPT).1.0
         };
-        let dropped = Amount {
-            count: threshold(|rank| rank.count),
-            bytes: threshold(|rank| rank.bytes),
-        };
+        let dropped = Amount::new(threshold(|rank| rank.count), threshold(|rank| rank.bytes));
         let mut ties = 0..KEPT;
         self.names.retain(|_, tally| {
             let Amount { count, bytes } = rank(tally);

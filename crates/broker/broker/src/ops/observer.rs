@@ -217,10 +217,7 @@ impl Observer for NodeObserver {
 
     fn tenant_quota(&self, tenant: &str) -> proto::Amount {
         let quotas = self.read(|node| node.tenants().config().of(tenant));
-        proto::Amount {
-            count: quotas.sessions_max.into(),
-            bytes: quotas.stored_bytes_max.get(),
-        }
+        proto::Amount::new(quotas.sessions_max.into(), quotas.stored_bytes_max.get())
     }
 
     fn session_expiry_max_ms(&self) -> Option<u64> {

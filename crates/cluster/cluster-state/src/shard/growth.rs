@@ -67,10 +67,7 @@ impl StoredSession {
 
     /// Counts a new message against the overdraft, or ends that if the queue has room again.
     pub(super) fn note_overdraft(&mut self, size: u64, has_room: bool) {
-        let more = Amount {
-            count: 1,
-            bytes: size,
-        };
+        let more = Amount::new(1, size);
         let overdraft = if has_room {
             Amount::default()
         } else {

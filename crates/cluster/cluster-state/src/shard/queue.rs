@@ -80,10 +80,7 @@ impl Queue {
     /// Restores the traces of a lack of room from a checkpoint.
     pub(crate) fn restore_shortage(&mut self, record: &QueueRecord) {
         self.add_gap(self.next_sequence, record.missed_at_end);
-        self.set_overdraft(Amount {
-            count: record.overdraft_messages,
-            bytes: record.overdraft_bytes,
-        });
+        self.set_overdraft(Amount::new(record.overdraft_messages, record.overdraft_bytes));
     }
 
     pub(crate) fn overdraft(&self) -> Amount {

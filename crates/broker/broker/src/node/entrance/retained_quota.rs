@@ -130,10 +130,7 @@ fn quota_of_all(limits: &Limits) -> Quota {
 
 /// A message as the shards count it: its topic, properties and payload.
 pub(super) fn amount_of(publication: &Publication) -> Amount {
-    Amount {
-        count: 1,
-        bytes: (publication.size() - size_of::<Publication>()) as u64,
-    }
+    Amount::new(1, (publication.size() - size_of::<Publication>()) as u64)
 }
 
 #[cfg(test)]
