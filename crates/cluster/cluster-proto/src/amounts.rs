@@ -6,41 +6,35 @@ use crate::measure::Kind;
 use crate::{Amount, Measure, Totals};
 
 impl Measure {
-    /// The sessions of a tenant. Empty: all sessions.
-    pub fn sessions(tenant: &str) -> Self {
+    fn of_owner(kind: Kind, owner: &str) -> Self {
         Self {
-            kind: Kind::Sessions.into(),
-            owner: tenant.to_owned(),
+            kind: kind.into(),
+            owner: owner.to_owned(),
             ..Self::default()
         }
+    }
+
+    /// The sessions of a tenant. Empty: all sessions.
+    pub fn sessions(tenant: &str) -> Self {
+        Self::of_owner(Kind::Sessions, tenant)
     }
 
     /// The retained messages of an owner with a topic. An empty owner or topic matches all.
     pub fn retained(owner: &str, topic: &str) -> Self {
         Self {
-            kind: Kind::Retained.into(),
-            owner: owner.to_owned(),
             topic: topic.to_owned(),
-            ..Self::default()
+            ..Self::of_owner(Kind::Retained, owner)
         }
     }
 
     /// The timers of an owner. Empty: all timers.
     pub fn timers(owner: &str) -> Self {
-        Self {
-            kind: Kind::Timers.into(),
-            owner: owner.to_owned(),
-            ..Self::default()
-        }
+        Self::of_owner(Kind::Timers, owner)
     }
 
     /// All messages that a tenant stores.
     pub fn stored(tenant: &str) -> Self {
-        Self {
-            kind: Kind::Stored.into(),
-            owner: tenant.to_owned(),
-            ..Self::default()
-        }
+        Self::of_owner(Kind::Stored, tenant)
     }
 
     /// The sessions that would queue a message of this topic and size.
