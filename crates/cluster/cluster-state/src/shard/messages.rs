@@ -22,6 +22,11 @@ pub struct MessageId {
 }
 
 impl MessageId {
+    /// The id of a command's message.
+    pub fn new(index: u64, command: u32) -> Self {
+        Self { index, command }
+    }
+
     pub(crate) fn encode(self) -> MessageReference {
         MessageReference {
             index: self.index,
@@ -32,10 +37,7 @@ impl MessageId {
 
 impl From<MessageReference> for MessageId {
     fn from(reference: MessageReference) -> Self {
-        Self {
-            index: reference.index,
-            command: reference.command,
-        }
+        Self::new(reference.index, reference.command)
     }
 }
 
@@ -166,10 +168,7 @@ impl Messages {
 
     /// The size of the messages after a log index.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
-        let last = MessageId {
-            index,
-            command: u32::MAX,
-        };
+        let last = MessageId::new(index, u32::MAX);
         self.stored.after(last).map(|(_, stored)| stored.size).sum()
     }
 

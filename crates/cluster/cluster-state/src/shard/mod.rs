@@ -127,10 +127,7 @@ pub struct ApplyContext {
 impl ApplyContext {
     /// The id of the message that the command carries.
     pub fn message(&self) -> MessageId {
-        MessageId {
-            index: self.index,
-            command: self.command,
-        }
+        MessageId::new(self.index, self.command)
     }
 }
 

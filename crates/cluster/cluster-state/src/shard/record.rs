@@ -99,10 +99,10 @@ pub(crate) fn split_message(key: &[u8]) -> Result<MessageId, RestoreError> {
         return Err(fault(key, "the key is too short"));
     };
     let command = <[u8; 4]>::try_from(command).map_err(|_| fault(key, "no valid position in the key"))?;
-    Ok(MessageId {
-        index: u64::from_be_bytes(*index),
-        command: u32::from_be_bytes(command),
-    })
+    Ok(MessageId::new(
+        u64::from_be_bytes(*index),
+        u32::from_be_bytes(command),
+    ))
 }
 
 /// Decodes the number at the end of a key.

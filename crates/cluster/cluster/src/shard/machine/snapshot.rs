@@ -63,10 +63,7 @@ impl Shard {
         if !tree.is_empty() || self.checkpoint_index() > index {
             return Ok(OwnBodies::none(segments));
         }
-        let last = MessageId {
-            index: *up_to,
-            command: u32::MAX,
-        };
+        let last = MessageId::new(*up_to, u32::MAX);
         Ok(OwnBodies {
             segments: segments.fork(),
             last: segments.last_key().max(Some(segment_key(last))),
