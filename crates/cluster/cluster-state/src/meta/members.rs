@@ -19,9 +19,7 @@ const MEMBERS_PER_BATCH: usize = 1_000;
 
 impl MetaState {
     pub(super) fn join(&mut self, command: Join, effects: &mut Vec<MetaEffect>) -> Result<(), &'static str> {
-        let Some(mut member) = command.member else {
-            return Err("the command has no member");
-        };
+        let mut member = command.member.ok_or("the command has no member")?;
         let (node, incarnation) = (member.node, member.incarnation);
         if node == 0 {
             return Err("node id 0 is reserved");
@@ -79,9 +77,7 @@ impl MetaState {
         command: NodeDown,
         effects: &mut Vec<MetaEffect>,
     ) -> Result<(), &'static str> {
-        let Some(member) = self.members.get_mut(&command.node) else {
-            return Err("unknown node");
-        };
+        let member = self.members.get_mut(&command.node).ok_or("unknown node")?;
         if member.incarnation > command.incarnation {
             return Err("a later incarnation of the node has joined");
         }
@@ -97,9 +93,7 @@ impl MetaState {
     }
 
     pub(super) fn leave(&mut self, node: u64, effects: &mut Vec<MetaEffect>) -> Result<(), &'static str> {
-        let Some(member) = self.members.get_mut(&node) else {
-            return Err("unknown node");
-        };
+        let member = self.members.get_mut(&node).ok_or("unknown node")?;
         if !member.leaving {
             member.leaving = true;
             self.dirty.members.insert(node);

@@ -250,9 +250,8 @@ impl Membership {
         if founder.map(|(_, node)| node) != Some(self.local.id.0) {
             return Err("waiting for the node with the smallest address to found the cluster".to_owned());
         }
-        let Some(peers) = &self.local.links.peers else {
-            return Err("no cluster peers are configured".to_owned());
-        };
+        let peers = self.local.links.peers.as_ref();
+        let peers = peers.ok_or("no cluster peers are configured")?;
         let cluster_id = match self.local.identity.cluster_id() {
             known if known.is_empty() => random_cluster_id(),
             known => known,

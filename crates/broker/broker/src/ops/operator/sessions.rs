@@ -248,9 +248,7 @@ impl Operator {
     }
 
     fn message(&self, backup: u64, message: RestoreMessage) -> Result<RestoreMessage, String> {
-        let Some(publication) = message.publication else {
-            return Err("a message without content".to_owned());
-        };
+        let publication = message.publication.ok_or("a message without content")?;
         let publication = self.checked_message(publication)?;
         // Messages of groups, and copies of retained messages, have no receipts.
         let is_plain = message.share_filter.is_empty() && (publication.retain || !message.retain);
