@@ -5,9 +5,10 @@
 
 use std::process::ExitCode;
 
-use api::{Call, ClientQuery, LIMIT_MAX, ListQuery, ProposedRules, StreamKind, StreamsQuery, routes};
+use api::{Call, ClientQuery, LIMIT_MAX, ProposedRules, StreamKind, StreamsQuery, routes};
 
 use super::Ctl;
+use super::users::is_login_required;
 
 /// Sends a change, and prints the note if it has succeeded.
 pub(super) fn change(ctl: &Ctl<'_>, note: Option<String>, call: Call) -> anyhow::Result<ExitCode> {
@@ -46,12 +47,7 @@ pub(super) fn of_client(ctl: &Ctl<'_>, client: &str) -> Option<String> {
 
 /// Counts the clients that a new password affects: all for the first one, which ends anonymous access.
 pub(super) fn of_password(ctl: &Ctl<'_>, user: &str) -> Option<String> {
-    let query = ListQuery {
-        limit: Some(1),
-        ..ListQuery::default()
-    };
-    let users = ctl.ask(routes::users(&query)).ok()?;
-    connected(ctl, users.enabled.then_some(user), None)
+    connected(ctl, is_login_required(ctl).ok()?.then_some(user), None)
 }
 
 /// Counts the connected clients of a tenant. The request also prints the node's warnings about it.

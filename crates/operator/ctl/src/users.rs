@@ -186,6 +186,15 @@ fn ask_for_password(ctl: &Ctl<'_>, scram: bool) -> anyhow::Result<UserRequest> {
     })
 }
 
+/// Whether a first password has ended anonymous access.
+pub(super) fn is_login_required(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
+    let query = ListQuery {
+        limit: Some(1),
+        ..ListQuery::default()
+    };
+    Ok(ctl.ask(routes::users(&query))?.enabled)
+}
+
 fn list(ctl: &Ctl<'_>, flags: &UserFlags) -> anyhow::Result<ExitCode> {
     let query = ListQuery {
         filter: flags.filter.clone().unwrap_or_default(),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use access_lists::export::Export;
 use anyhow::Context;
-use api::{Format, ImportQuery, List, ListQuery, NewRules, RemovalQuery, UserRequest, routes};
+use api::{Format, ImportQuery, List, NewRules, RemovalQuery, UserRequest, routes};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -15,6 +15,7 @@ use super::{Outcome, Saver};
 use crate::backup_lines::BackupLines;
 use crate::backup_output::BackupOutput;
 use crate::progress::Progress;
+use crate::users::is_login_required;
 use crate::{Ctl, transfer};
 
 /// Maximum number and size of the entries in one request.
@@ -36,14 +37,6 @@ struct SavedLogin {
 pub(super) fn rules(ctl: &Ctl<'_>) -> anyhow::Result<Option<Vec<String>>> {
     let view = ctl.ask(routes::rules())?;
     Ok(view.enabled.then_some(view.items))
-}
-
-fn is_login_required(ctl: &Ctl<'_>) -> anyhow::Result<bool> {
-    let query = ListQuery {
-        limit: Some(1),
-        ..ListQuery::default()
-    };
-    Ok(ctl.ask(routes::users(&query))?.enabled)
 }
 
 fn describe(rules: Option<&Vec<String>>) -> String {
