@@ -254,18 +254,6 @@ impl Broker {
             .store(false, std::sync::atomic::Ordering::Release);
     }
 
-    /// Whether the cluster stores passwords, or has done so.
-    pub fn has_cluster_users(&self) -> bool {
-        self.node.cluster.read_access(|state| state.has_passwords())
-    }
-
-    /// Whether the cluster stores access rules.
-    pub fn has_cluster_rules(&self) -> bool {
-        self.node
-            .cluster
-            .read_access(|state| state.rules().text.is_some())
-    }
-
     /// Whether the node is being taken out of service, or is out of it.
     pub fn is_draining(&self) -> bool {
         self.node.drain.phase() != DrainPhase::Serving

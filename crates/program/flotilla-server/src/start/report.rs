@@ -180,12 +180,11 @@ fn warn_of_stored_rules(broker: &SharedBroker, config: &Config) {
 
 /// `None` while the node is not ready, since its copy of users and rules may be out of date.
 fn cluster_access(broker: &SharedBroker) -> Option<ClusterAccess> {
-    broker.with(|broker| {
-        broker.is_ready().then(|| ClusterAccess {
-            has_users: broker.has_cluster_users(),
-            has_rules: broker.has_cluster_rules(),
-        })
-    })?
+    let cluster = broker.with(|broker| broker.is_ready().then(|| broker.cluster()))??;
+    Some(cluster.read_access(|state| ClusterAccess {
+        has_users: state.has_passwords(),
+        has_rules: state.rules().text.is_some(),
+    }))
 }
 
 /// Prints the bound address of a listener for a calling program. With port 0, this line is how it
