@@ -31,6 +31,7 @@ pub use ops::operator;
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -249,9 +250,7 @@ impl Broker {
     /// Reports that the streams and integrations of the configuration exist in the cluster. A node
     /// that has any is not ready before that.
     pub fn confirm_streams(&self) {
-        self.node
-            .awaits_streams
-            .store(false, std::sync::atomic::Ordering::Release);
+        self.node.awaits_streams.store(false, Ordering::Release);
     }
 
     /// Whether the node is being taken out of service, or is out of it.
@@ -305,14 +304,8 @@ impl Broker {
         self.node.stopping.cancel();
         self.node.registry.close_all(Close::ShuttingDown);
         let deadline = tokio::time::Instant::now() + STOP_WAIT;
-        let has_connections = || {
-            self.node.registry.len() > 0
-                || self
-                    .node
-                    .closing_connections
-                    .load(std::sync::atomic::Ordering::Relaxed)
-                    > 0
-        };
+        let closing = &self.node.closing_connections;
+        let has_connections = || self.node.registry.len() > 0 || closing.load(Ordering::Relaxed) > 0;
         let mut before = usize::MAX;
         while has_connections() && tokio::time::Instant::now() < deadline {
             // A client may have connected after `close_all`. That call visits all connections, so
