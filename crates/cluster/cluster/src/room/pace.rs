@@ -124,11 +124,7 @@ impl Pace {
     }
 
     fn used_up(&self) -> Option<Resource> {
-        match (self.disk.left(), self.memory.left()) {
-            (..=0, _) => Some(Resource::Disk),
-            (_, ..=0) => Some(Resource::Memory),
-            _ => None,
-        }
+        Resource::lacking(self.disk.left(), self.memory.left())
     }
 
     /// Waits until some of the allowance is left, and charges `size`: otherwise all writers would

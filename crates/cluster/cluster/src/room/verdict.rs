@@ -37,6 +37,15 @@ cluster_proto::words! {
 }
 
 impl Resource {
+    /// The resource of which nothing is left. The disk comes first.
+    pub(super) fn lacking(disk_left: i64, memory_left: i64) -> Option<Self> {
+        match (disk_left, memory_left) {
+            (..=0, _) => Some(Self::Disk),
+            (_, ..=0) => Some(Self::Memory),
+            _ => None,
+        }
+    }
+
     /// The reason for a refusal, with its remedy.
     pub fn advice(self) -> &'static str {
         match self {
@@ -288,11 +297,6 @@ impl Verdict {
     pub(super) fn of(reports: &Reports, layout: &Layout) -> Self {
         let disk = Gauges::new(Resource::Disk, reports, layout);
         let memory = Gauges::new(Resource::Memory, reports, layout);
-        let lacking = |disk_left: i64, memory_left: i64| match (disk_left, memory_left) {
-            (..=0, _) => Some(Resource::Disk),
-            (_, ..=0) => Some(Resource::Memory),
-            _ => None,
-        };
         let disk_left = disk.lowest(|gauge| gauge.full - gauge.used);
         let memory_left = memory.lowest(|gauge| gauge.full - gauge.used);
         let memory_for_messages = memory.lowest_for_data(Gauge::left_for_messages);
@@ -318,8 +322,8 @@ impl Verdict {
             until_tight: Size::new(until_tight(&disk), until_tight(&memory)),
             shards_with_full_queue: with_full_queue.fold(0, |bits, replica| bits | shard_bit(replica.shard)),
             has_refusing_streams: false,
-            refuses_messages: lacking(disk_left, memory_for_messages),
-            refuses_state: lacking(disk_left, memory_left),
+            refuses_messages: Resource::lacking(disk_left, memory_for_messages),
+            refuses_state: Resource::lacking(disk_left, memory_left),
             is_exhausted: disk_bytes_max == 0,
             is_exhausted_by_data: disk.lowest_for_data(Gauge::until_exhausted) <= 0,
             fair_share: fair_share(&disk, &memory, layout),
