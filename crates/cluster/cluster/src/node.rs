@@ -58,7 +58,13 @@ impl Node {
             recorded_peers,
         );
         let membership = Arc::new(membership);
-        let leadership = Arc::new(Leadership::new(&local, &meta, &shards, &health, &membership));
+        let leadership = Arc::new(Leadership {
+            local: local.clone(),
+            meta: meta.clone(),
+            shards: shards.clone(),
+            health: health.clone(),
+            membership: membership.clone(),
+        });
         Self {
             streams: Arc::new(Streams::new(&local, &meta, &shards, &routes)),
             sessions: Sessions::new(&local, &meta, &shards, &membership),

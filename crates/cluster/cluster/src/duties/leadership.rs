@@ -39,30 +39,14 @@ pub(super) type Transfers = HashMap<ShardId, Instant>;
 
 /// Decides which groups this node should lead.
 pub(crate) struct Leadership {
-    local: Arc<LocalNode>,
-    meta: Arc<MetaGroup>,
-    shards: Arc<Shards>,
-    health: Arc<Health>,
-    membership: Arc<Membership>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) meta: Arc<MetaGroup>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) membership: Arc<Membership>,
 }
 
 impl Leadership {
-    pub(crate) fn new(
-        local: &Arc<LocalNode>,
-        meta: &Arc<MetaGroup>,
-        shards: &Arc<Shards>,
-        health: &Arc<Health>,
-        membership: &Arc<Membership>,
-    ) -> Self {
-        Self {
-            local: local.clone(),
-            meta: meta.clone(),
-            shards: shards.clone(),
-            health: health.clone(),
-            membership: membership.clone(),
-        }
-    }
-
     /// Transfers all leaderships that another node can take, within a time limit. Called before the
     /// node stops or is drained.
     pub(crate) async fn hand_over(&self) {
