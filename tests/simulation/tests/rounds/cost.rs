@@ -17,6 +17,9 @@ pub(super) const LATENCY_MAX: Duration = Duration::from_millis(30);
 /// The nodes' clocks, and the limits for one report on all nodes together.
 #[derive(Clone, Copy)]
 struct Case {
+    /// Whether the rounds are as long as on a node that has no cores to spare.
+    has_longest_rounds: bool,
+    latency_max: Duration,
     ahead_ms: [u64; NODES],
     /// Each replica counts an entry.
     entries_max: f64,
@@ -25,6 +28,8 @@ struct Case {
 }
 
 const EQUAL_CLOCKS: Case = Case {
+    has_longest_rounds: true,
+    latency_max: LATENCY_MAX,
     ahead_ms: [0; NODES],
     entries_max: 1.2,
     syncs_max: 0.3,
@@ -37,6 +42,17 @@ const DIFFERENT_CLOCKS: Case = Case {
     entries_max: 1.2,
     syncs_max: 0.8,
     calls_max: 1.4,
+    ..EQUAL_CLOCKS
+};
+
+/// The load takes only a part of the nodes' time, so it gets shorter rounds.
+const OWN_LENGTH: Case = Case {
+    has_longest_rounds: false,
+    latency_max: Duration::from_millis(20),
+    entries_max: 1.9,
+    syncs_max: 0.7,
+    calls_max: 1.5,
+    ..EQUAL_CLOCKS
 };
 
 /// The entries, syncs and calls for each of the events since `before`.
@@ -79,26 +95,43 @@ async fn count(world: Arc<World>, recorder: Arc<NodeRecorder>, case: Case) -> Re
         entries <= case.entries_max && syncs <= case.syncs_max && calls <= case.calls_max,
         "reports cost too much: {figures}"
     );
-    ensure!(p99 < LATENCY_MAX, "reports are late: {figures}");
+    ensure!(p99 < case.latency_max, "reports are late: {figures}");
     Ok(())
 }
 
-fn check(options: &Options, case: Case) -> Result<()> {
+fn check(mut options: Options, case: Case) -> Result<()> {
+    options.faults.eager_rounds |= case.has_longest_rounds;
     let recorder = Arc::new(NodeRecorder::default());
-    recorder.record(|| run(options, |world| count(world, recorder.clone(), case)))
+    recorder.record(|| run(&options, |world| count(world, recorder.clone(), case)))
 }
 
 #[test]
 fn reports_share_entries_syncs_and_calls() {
     for_seeds_up_to(1, "reports_share_entries_syncs_and_calls", |seed| {
-        check(&three(seed), EQUAL_CLOCKS)
+        check(three(seed), EQUAL_CLOCKS)
     });
 }
 
 #[test]
 fn reports_share_entries_if_clocks_differ() {
     for_seeds_up_to(1, "reports_share_entries_if_clocks_differ", |seed| {
-        check(&three(seed), DIFFERENT_CLOCKS)
+        check(three(seed), DIFFERENT_CLOCKS)
+    });
+}
+
+#[test]
+fn a_middle_load_shares_entries_in_short_rounds() {
+    for_seeds_up_to(1, "a_middle_load_shares_entries_in_short_rounds", |seed| {
+        check(three(seed), OWN_LENGTH)
+    });
+}
+
+#[test]
+fn the_longest_rounds_for_a_middle_load_are_caught() {
+    is_caught("reports are late", |seed| {
+        let mut options = three(seed);
+        options.faults.eager_rounds = true;
+        check(options, OWN_LENGTH)
     });
 }
 
@@ -107,6 +140,6 @@ fn a_round_for_each_report_is_caught() {
     is_caught("reports cost too much", |seed| {
         let mut options = three(seed);
         options.faults.no_rounds = true;
-        check(&options, EQUAL_CLOCKS)
+        check(options, OWN_LENGTH)
     });
 }

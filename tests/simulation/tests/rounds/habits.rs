@@ -1,4 +1,5 @@
-//! The commits, syncs and calls of the things that a fleet does all day, at 300 events a second.
+//! The commits, syncs and calls of the things that a fleet does all day, at 300 events a second
+//! and in the longest rounds.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,11 +29,11 @@ static LIMITS: [Row; 5] = [
 ];
 type Row = (Habit, [f64; 3], [f64; 3]);
 
-/// The devices take turns. The first turn of each starts the rounds, and is not counted.
+/// The devices take turns. The first turn of each is not counted.
 const DEVICES: usize = 150;
 const EVENTS: usize = 4 * DEVICES;
 const LENGTH: Duration = Duration::from_secs(2);
-/// The pause before a habit, so that it has to start its own rounds.
+/// The pause before a habit, in which the work of the last one ends.
 const REST: Duration = Duration::from_secs(1);
 const REPLICAS: f64 = 3.0;
 
@@ -233,6 +234,7 @@ async fn measure(world: Arc<World>, recorder: Arc<NodeRecorder>, rows: &[Row]) -
 
 fn check(mut options: Options, rows: &'static [Row]) -> Result<()> {
     options.shards = 16;
+    options.faults.eager_rounds = true;
     let recorder = Arc::new(NodeRecorder::default());
     recorder.record(|| run(&options, |world| measure(world, recorder.clone(), rows)))
 }

@@ -209,7 +209,7 @@ flags! {
     no_rounds,
     /// Every proposal may wait for the next round of group commit, even an urgent one.
     all_wait,
-    /// Group commit is in use however low the load is. This must do no harm.
+    /// Rounds have their greatest length however low the load is. This must do no harm.
     eager_rounds,
     /// A busy leader reports a commit late even to the followers that wait for it.
     forgets_readers,

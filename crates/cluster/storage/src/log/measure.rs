@@ -59,3 +59,19 @@ fn moved_towards(usual: Duration, latest: Duration) -> Duration {
     let step = usual / 16 + Duration::from_micros(20);
     latest.clamp(usual.saturating_sub(step), usual + step)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_sync_follows_a_slow_disk_and_ignores_stalls() {
+        let slow = Duration::from_millis(10);
+        let mut usual = Duration::ZERO;
+        for sync in 0..300 {
+            let latest = if sync % 10 == 9 { 100 * slow } else { slow };
+            usual = moved_towards(usual, latest);
+            assert!(sync < 100 || (slow..slow * 11 / 10).contains(&usual), "{usual:?}");
+        }
+    }
+}
