@@ -71,7 +71,8 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    fn kind_and_value(&self) -> (&str, &str) {
+    /// A ban without a reason or an end.
+    fn request(&self) -> BanRequest {
         let all = [
             ("client", &self.client),
             ("user", &self.user),
@@ -82,7 +83,12 @@ impl Target {
         let given = all
             .into_iter()
             .find_map(|(kind, value)| Some((kind, value.as_deref()?)));
-        given.expect("the command line requires one")
+        let (kind, value) = given.expect("the command line requires one");
+        BanRequest {
+            kind: kind.to_owned(),
+            value: value.to_owned(),
+            ..BanRequest::default()
+        }
     }
 }
 
@@ -96,12 +102,10 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
             reason,
             replace,
         }) => {
-            let (kind, value) = target.kind_and_value();
             let ban = BanRequest {
-                kind: kind.to_owned(),
-                value: value.to_owned(),
                 reason: reason.clone().unwrap_or_default(),
                 duration_s: duration.map(|duration| duration.get().as_secs()),
+                ..target.request()
             };
             let (user, address) = (target.user.as_deref(), target.address.as_deref());
             let note = user.or(address).and_then(|_| harm::connected(ctl, user, address));
@@ -113,14 +117,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<BanFlags, BansCommand>) -> anyhow::
             }
             ctl.done()
         }
-        Some(BansCommand::Remove(target)) => {
-            let (kind, value) = target.kind_and_value();
-            ctl.change(routes::lift_ban(&BanRequest {
-                kind: kind.to_owned(),
-                value: value.to_owned(),
-                ..BanRequest::default()
-            }))
-        }
+        Some(BansCommand::Remove(target)) => ctl.change(routes::lift_ban(&target.request())),
         Some(BansCommand::Import(flags)) => transfer::import_bans(ctl, flags),
         Some(BansCommand::Export(flags)) => transfer::export(ctl, List::Bans, flags),
     }
