@@ -21,7 +21,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::response::NoContent;
 use broker::auth::revoked_tokens::revoked_ms;
-use cluster::access::{ChangeError, refusal};
+use cluster::access::{AccessState, ChangeError, refusal};
 use cluster::proto::{BanKind, ChangeAccess};
 use cluster::protocol::CLIENT_KINDS;
 use cluster::{Clock, Cluster, Date, TenantKey, tag};
@@ -104,6 +104,10 @@ impl FromRequestParts<NodeCell> for Lists {
 }
 
 impl Lists {
+    fn read<T>(&self, look: impl FnOnce(&AccessState) -> T) -> T {
+        self.cluster.read_access(look)
+    }
+
     fn now_ms(&self) -> u64 {
         self.cluster.clock().now_ms()
     }
@@ -122,9 +126,7 @@ impl Lists {
         });
         let now_ms = self.now_ms();
         let around = self.around.clone();
-        let affected = self
-            .cluster
-            .read_access(|state| Affected::read(state, &change, now_ms));
+        let affected = self.read(|state| Affected::read(state, &change, now_ms));
         // Not `on_worker`: a ban must not wait for imports that hash passwords.
         let reviewed = tokio::task::spawn_blocking(move || {
             let review = affected.review(&mut change, &around);

@@ -26,7 +26,7 @@ pub(super) fn list(lists: &Lists, query: &ListQuery) -> ListPage<BanView> {
     let now_ms = lists.now_ms();
     let filter = shown_user(&query.filter);
     let address = Cidr::of_search(&query.filter).ok();
-    lists.cluster.read_access(|state| {
+    lists.read(|state| {
         let bans = state.bans().after(&query.after, now_ms);
         let total = state.bans().count(now_ms);
         let select = |_: &str, ban: &Ban| {
@@ -90,11 +90,7 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
                 .password_file
                 .as_ref()
                 .is_some_and(|file| file.knows(name));
-            if is_in_file
-                || lists
-                    .cluster
-                    .read_access(|state| state.users().get(name).is_some())
-            {
+            if is_in_file || lists.read(|state| state.users().get(name).is_some()) {
                 return false;
             }
             let query = SessionQuery {
@@ -137,7 +133,7 @@ fn stored_forms(lists: &Lists, wanted: Ban) -> Vec<Ban> {
         return vec![wanted];
     }
     let now_ms = lists.now_ms();
-    let found: Vec<Ban> = lists.cluster.read_access(|state| {
+    let found: Vec<Ban> = lists.read(|state| {
         let all = state.bans().after("", now_ms).map(|(_, ban)| ban);
         all.filter(|ban| ban.kind == wanted.kind && shown_value(ban) == wanted.value)
             .cloned()

@@ -35,7 +35,7 @@ pub(crate) async fn rules(lists: Lists) -> Result<Tagged<Json<RulesView>>, Admin
 
 /// The rules without their warnings.
 pub(super) fn list(lists: &Lists) -> RulesView {
-    let rules = lists.cluster.read_access(|state| state.rules().clone());
+    let rules = lists.read(|state| state.rules().clone());
     RulesView {
         enabled: rules.text.is_some(),
         revision: rules.revision,
@@ -76,7 +76,7 @@ pub(super) async fn preview(
     let change = on_worker(move || change(lines.as_deref(), None)).await?;
     let (change, review) = lists.review(change).await?;
     let texts = [
-        lists.cluster.read_access(|state| state.rules().text.clone()),
+        lists.read(|state| state.rules().text.clone()),
         change.rules.and_then(|rules| rules.text),
     ];
     // Rules that this version cannot read allow nothing.
@@ -95,9 +95,8 @@ pub(super) async fn preview(
 }
 
 pub(crate) async fn rules_history(lists: Lists) -> Reply<RulesHistory> {
-    let (present, earlier): (_, Vec<EarlierRules>) = lists
-        .cluster
-        .read_access(|state| (state.rules().clone(), state.earlier_rules().cloned().collect()));
+    let (present, earlier): (_, Vec<EarlierRules>) =
+        lists.read(|state| (state.rules().clone(), state.earlier_rules().cloned().collect()));
     let now_ms = lists.now_ms();
     let history = on_worker(move || {
         let present_lines: HashSet<&str> = present.text().lines().collect();
@@ -124,7 +123,7 @@ pub(crate) async fn roll_back_rules(
     Conditional(lists): Conditional,
     Json(rollback): Json<RulesRollback>,
 ) -> Changed {
-    let rules = lists.cluster.read_access(|state| {
+    let rules = lists.read(|state| {
         let is_meant = |rules: &&EarlierRules| rollback.to.is_none_or(|revision| revision == rules.revision);
         Some(RulesChange {
             text: state.earlier_rules().find(is_meant)?.text.clone(),

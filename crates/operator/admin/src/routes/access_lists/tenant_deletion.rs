@@ -84,7 +84,7 @@ async fn revoke_tokens(operator: &Operator, lists: &Lists, tenant: &str) -> Resu
 
 fn has_revoked_since_suspension(lists: &Lists, tenant: &str) -> bool {
     let now_ms = lists.now_ms();
-    lists.cluster.read_access(|state| {
+    lists.read(|state| {
         let revocation = state.bans().get(BanKind::Token, &jwt_ban(tenant), now_ms);
         let suspension = state.bans().get(BanKind::Tenant, tenant, now_ms);
         revocation

@@ -67,6 +67,5 @@ pub(crate) async fn resume_tenant(Conditional(lists): Conditional, Path(tenant):
 
 pub(super) fn suspension(lists: &Lists, tenant: &str) -> Option<Ban> {
     let now_ms = lists.now_ms();
-    let cluster = &lists.cluster;
-    cluster.read_access(|state| state.bans().get(BanKind::Tenant, tenant, now_ms).cloned())
+    lists.read(|state| state.bans().get(BanKind::Tenant, tenant, now_ms).cloned())
 }

@@ -65,7 +65,7 @@ pub(crate) async fn import_list(
 /// Warns of new users that have no password, if clients need one.
 fn without_login(lists: &Lists, change: &ChangeAccess) -> Option<String> {
     let (with, without): (Vec<_>, Vec<_>) = change.users.iter().partition(|user| !user.hashes().is_empty());
-    lists.cluster.read_access(|state| {
+    lists.read(|state| {
         if lists.around.has_other_logins || (with.is_empty() && !state.has_passwords()) {
             return None;
         }

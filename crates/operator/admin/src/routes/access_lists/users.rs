@@ -52,7 +52,7 @@ pub(crate) async fn users(
 
 /// A page of the users whose names begin with `prefix`.
 pub(super) fn list(lists: &Lists, prefix: &str, query: &ListQuery) -> UserPage {
-    lists.cluster.read_access(|state| {
+    lists.read(|state| {
         let users = state.users();
         let total = if prefix.is_empty() {
             users.count()
@@ -101,9 +101,7 @@ pub(crate) async fn user(
 }
 
 fn find(lists: &Lists, name: &str) -> Result<UserView, AdminError> {
-    let user = lists
-        .cluster
-        .read_access(|state| Some(user_view(lists, state, name, state.users().get(name)?, false)));
+    let user = lists.read(|state| Some(user_view(lists, state, name, state.users().get(name)?, false)));
     user.ok_or_else(|| AdminError::NotFound(refusal::NO_USER.to_owned()))
 }
 
@@ -115,11 +113,7 @@ pub(crate) async fn add_user(
 ) -> Changed {
     check_tenants_user(&this, &scope, &user.name, &user)?;
     let prefix = scope.user_prefix(&this.operator()?)?;
-    let count = || {
-        lists
-            .cluster
-            .read_access(|state| users_after(state, &prefix, "").count())
-    };
+    let count = || lists.read(|state| users_after(state, &prefix, "").count());
     let is_full = !prefix.is_empty() && count() >= TENANT_USERS_MAX;
     scope.forbid(
         is_full,
@@ -176,9 +170,7 @@ fn check_tenants_user(this: &Node, scope: &Scope, name: &str, user: &UserRequest
 
 /// Changes a user that `exists`, or adds one that does not.
 async fn store(lists: &Lists, scope: &Scope, mut user: UserRequest, exists: bool) -> Changed {
-    let had_scram = lists
-        .cluster
-        .read_access(|state| state.users().get(&user.name).is_some_and(has_scram));
+    let had_scram = lists.read(|state| state.users().get(&user.name).is_some_and(has_scram));
     let tenant = cluster::TenantKey::of(scope.tenant().map(|space| space.name()));
     let change = on_worker_for(tenant, move || {
         users::check(&user)?;
@@ -272,7 +264,7 @@ pub(super) async fn remove(lists: &Lists, name: &str, force: bool) -> Changed {
 }
 
 pub(crate) async fn groups(lists: Lists, Query(query): Query<ListQuery>) -> Json<ListPage<GroupView>> {
-    Json(lists.cluster.read_access(|state| {
+    Json(lists.read(|state| {
         let groups = state.users().groups_after(&query.after);
         let total = state.users().group_count();
         let select = |name: &str, members| {
