@@ -344,10 +344,8 @@ impl AcceptedSocket<'_> {
     }
 
     fn record_refusal(&self, cause: Cause) {
-        self.node
-            .audit
-            .refusals
-            .note(Refused::connect(&self.origin, cause));
+        let refusals = &self.node.audit.refusals;
+        refusals.note(Refused::connect(&self.origin, cause));
     }
 
     /// Applies the limit per address to unfinished connections, and returns false if it is

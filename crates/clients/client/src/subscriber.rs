@@ -154,12 +154,8 @@ impl Subscriber<'_> {
 
     fn consume(&mut self, publish: &Publish) -> Result<(), Failure> {
         let topic = publish.publication.topic();
-        if self
-            .arguments
-            .filter_out
-            .iter()
-            .any(|filter| filter.matches(topic))
-        {
+        let filter_out = &self.arguments.filter_out;
+        if filter_out.iter().any(|filter| filter.matches(topic)) {
             return Ok(());
         }
         if self.arguments.remove_retained && publish.retain && publish.publication.payload_len() > 0 {

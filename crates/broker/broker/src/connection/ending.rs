@@ -446,11 +446,8 @@ impl<S: Stream> Connection<S> {
             published: self.publishing.debt(),
             delivered: self.delivering.debt(),
         };
-        client
-            .node
-            .quotas
-            .rate_limits
-            .note(client.id(), used, client.steady * 1000);
+        let rate_limits = &client.node.quotas.rate_limits;
+        rate_limits.note(client.id(), used, client.steady * 1000);
         client.write_last_packet(&end);
         self.delivering.acknowledge_finished(client);
         self.attachment.sent_before = Some(self.delivering.sent_before(client));

@@ -35,11 +35,8 @@ impl<S: Stream> Connection<S> {
     /// Takes events, and puts those back that find the output full. Returns how many it has taken.
     fn take_events(&mut self, count_max: usize, out_max: usize, cx: &mut Context<'_>) -> Result<usize, End> {
         let mut events = std::mem::take(&mut self.events);
-        let flags = self
-            .client
-            .handle
-            .mailbox
-            .take_first(count_max, &mut events, cx.waker());
+        let mailbox = &self.client.handle.mailbox;
+        let flags = mailbox.take_first(count_max, &mut events, cx.waker());
         let count = events.len();
         let mut failure = None;
         let mut begun = None;

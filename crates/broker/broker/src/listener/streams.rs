@@ -53,11 +53,8 @@ pub(crate) fn spawn(node: &Arc<Node>, stream: BoxedStream, peer: SocketAddr, nam
 
 /// Describes a stream's origin. If no listener has this name, anonymous clients are refused.
 fn origin(node: &Node, peer: SocketAddr, name: Arc<str>) -> Origin {
-    let listener = node
-        .config
-        .listeners
-        .iter()
-        .find(|listener| listener.name == *name);
+    let listeners = &node.config.listeners;
+    let listener = listeners.iter().find(|listener| listener.name == *name);
     let protocol = listener.map_or(Protocol::Tcp, |listener| listener.protocol);
     let permits_anonymous = listener.is_some_and(|listener| listener.permits_anonymous(&node.config.auth));
     Origin::new(peer, name, protocol, permits_anonymous)

@@ -213,11 +213,8 @@ pub(crate) async fn to_stop(node: &Node) {
     let configured = node.live().connections_per_second;
     node.drain.begin(configured, Some(until));
     let mut state = node.drain.state.subscribe();
-    let until = state
-        .borrow()
-        .request
-        .and_then(|request| request.until)
-        .unwrap_or(until);
+    let request = state.borrow().request;
+    let until = request.and_then(|request| request.until).unwrap_or(until);
     let drained = state.wait_for(|state| state.phase == DrainPhase::Drained);
     if timeout_at(until, drained).await.is_err() && node.registry.len() > 0 {
         info!(

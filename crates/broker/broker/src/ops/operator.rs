@@ -266,11 +266,9 @@ impl Operator {
         if end_session && session.is_none() {
             return Ok(Disconnected::Unknown);
         }
+        let registry = &self.node.registry;
         // The local connection may be newer than the queried replica.
-        let here = self
-            .node
-            .registry
-            .fence(client, Epoch::MAX, Close::Administrative);
+        let here = registry.fence(client, Epoch::MAX, Close::Administrative);
         match session {
             _ if here.is_some() => {}
             Some(session) if session.facts.connected => {

@@ -110,10 +110,8 @@ impl Appending {
         if earlier.stream != self.stream || !fits || has_source {
             return false;
         }
-        dispatcher
-            .cluster
-            .shards()
-            .stamp_at(&mut self.record, append.stored_at_ms);
+        let shards = dispatcher.cluster.shards();
+        shards.stamp_at(&mut self.record, append.stored_at_ms);
         append.more += 1;
         append.unacknowledged += self.append.unacknowledged;
         cluster::add_record(body, &self.record);

@@ -118,10 +118,8 @@ impl LocalBatch {
                 continue;
             }
             if sheds && batch.qos.min(grant.qos) == QoS::AtMostOnce {
-                dispatcher
-                    .metrics
-                    .dropped_overload
-                    .increment(batch.messages.len() as u64);
+                let dropped_overload = &dispatcher.metrics.dropped_overload;
+                dropped_overload.increment(batch.messages.len() as u64);
                 continue;
             }
             if !mailbox.deliver(&batch, grant, &mut self.wakers) {
@@ -145,10 +143,8 @@ impl LocalBatch {
             .mailbox
             .deliver(&Arc::new(copy), &watch.grant, &mut self.wakers)
         {
-            dispatcher
-                .metrics
-                .trace_lines_lost
-                .increment(batch.messages.len() as u64);
+            let trace_lines_lost = &dispatcher.metrics.trace_lines_lost;
+            trace_lines_lost.increment(batch.messages.len() as u64);
         }
     }
 

@@ -203,10 +203,8 @@ pub(crate) async fn settle<T>(
         let (done, answer) = oneshot::channel();
         // The receiver is gone if the node stops.
         let report = Box::new(move |result| drop(done.send(result)));
-        dispatcher
-            .cluster
-            .shards()
-            .propose_batch_as(shard, commands, role, report);
+        let shards = dispatcher.cluster.shards();
+        shards.propose_batch_as(shard, commands, role, report);
         answer
     });
     let mut reply = Ok(Decision::Taken);

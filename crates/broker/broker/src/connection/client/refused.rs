@@ -70,10 +70,8 @@ impl Client {
     #[cold]
     pub(crate) fn record_read_error(&self, error: &io::Error) {
         if let Some(cause) = Cause::unreadable(error) {
-            self.node
-                .audit
-                .refusals
-                .note(self.refusal("disconnect", None, cause));
+            let refusals = &self.node.audit.refusals;
+            refusals.note(self.refusal("disconnect", None, cause));
         }
     }
 
@@ -149,9 +147,7 @@ impl Client {
                 "reconnect with a new token or certificate",
             ),
         };
-        self.node
-            .audit
-            .refusals
-            .note(self.refusal("disconnect", code, cause));
+        let refusals = &self.node.audit.refusals;
+        refusals.note(self.refusal("disconnect", code, cause));
     }
 }

@@ -155,10 +155,8 @@ impl Client {
     fn record_or_count(&mut self, failure: Failure, topic: &str) {
         let repeats = self.repeats.get_or_insert_with(|| Repeats::new(self.steady));
         if let Some(topic) = repeats.count(failure, topic) {
-            self.node
-                .audit
-                .refusals
-                .note(self.message_refusal(failure, topic));
+            let refusals = &self.node.audit.refusals;
+            refusals.note(self.message_refusal(failure, topic));
         }
     }
 

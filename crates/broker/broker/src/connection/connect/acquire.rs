@@ -424,10 +424,8 @@ impl<S: Stream> PendingConnection<'_, S> {
         self.check_still_open()?;
         let CheckedConnect { client, access, .. } = connect;
         let node = self.node;
-        let kick = node
-            .cluster
-            .sessions()
-            .kick(owner, client, self.kicked_by(connect));
+        let sessions = node.cluster.sessions();
+        let kick = sessions.kick(owner, client, self.kicked_by(connect));
         let previous = self.unless_gone(kick).await?;
         let audit = |address| self.audit_takeover(client, access, address, Some(owner.node_id()));
         match &previous {

@@ -282,14 +282,9 @@ impl Operator {
         let topic = TopicName::parse(publication.topic.as_str().into()).map_err(|error| error.to_string())?;
         let message = Publication::with_properties(topic, publication.properties, None, publication.payload);
         // The other limits are for new messages: this one was accepted before.
+        let packet_size_max = self.node.live().limits.packet_size_max.as_u32();
         let limits = DecodeLimits {
-            packet_size_max: self
-                .node
-                .live()
-                .limits
-                .packet_size_max
-                .as_u32()
-                .saturating_add(ADDED_BYTES_MAX),
+            packet_size_max: packet_size_max.saturating_add(ADDED_BYTES_MAX),
             user_properties_max: u16::MAX,
         };
         let received = mqtt_session::as_received(message, limits);

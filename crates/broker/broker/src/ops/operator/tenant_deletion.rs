@@ -153,11 +153,8 @@ async fn end_sessions(operator: &Operator, space: &TopicSpace) -> Result<u64, St
         .iter()
         .filter(|one| one.client.starts_with(&query.behind));
     let ending = own.map(async |session| {
-        operator
-            .cluster()
-            .sessions()
-            .discard_will(&session.client)
-            .await?;
+        let sessions = operator.cluster().sessions();
+        sessions.discard_will(&session.client).await?;
         operator.disconnect(&session.client, true).await
     });
     let ended = try_join_all(ending).await.map_err(|error| error.to_string())?;
@@ -220,11 +217,8 @@ async fn count_retained(operator: &Operator, space: &TopicSpace) -> Result<u64, 
 async fn remove_retained(operator: &Operator, space: &TopicSpace, count: &mut u64) -> Result<bool, String> {
     let mut is_last_page = true;
     for filter in space.filters() {
-        let found = operator
-            .cluster()
-            .shards()
-            .retained_page(&filter, "", PAGE_MAX)
-            .await;
+        let shards = operator.cluster().shards();
+        let found = shards.retained_page(&filter, "", PAGE_MAX).await;
         let found = found.map_err(|error| error.to_string())?;
         let topics: Vec<String> = found.into_iter().map(|message| message.topic).collect();
         operator.delete_retained(&topics).await?;

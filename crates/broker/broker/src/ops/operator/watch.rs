@@ -168,13 +168,9 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.node
-            .dispatcher
-            .router
-            .unsubscribe(&self.filter, self.mailbox.id);
-        self.node
-            .cluster
-            .routes()
-            .remove_subscriber(self.filter.as_str(), false);
+        let router = &self.node.dispatcher.router;
+        router.unsubscribe(&self.filter, self.mailbox.id);
+        let routes = self.node.cluster.routes();
+        routes.remove_subscriber(self.filter.as_str(), false);
     }
 }
