@@ -138,11 +138,8 @@ impl Duties<'_> {
         };
         let room = space.free_bytes.saturating_sub(kept_free(space));
         let unwritten_max = (space.usable_bytes / UNWRITTEN_PART_OF_DISK).min(room / UNWRITTEN_PART_OF_ROOM);
-        let logged: u64 = self
-            .shards
-            .replicas()
-            .map(|replica| replica.machine.log_bytes())
-            .sum();
+        let replicas = self.shards.replicas();
+        let logged: u64 = replicas.map(|replica| replica.machine.log_bytes()).sum();
         self.local.disk.is_short()
             || self.local.disk.has_log_surplus()
             || self.shards.unwritten_bytes().max(logged) > unwritten_max

@@ -24,11 +24,8 @@ impl Duties<'_> {
     /// Releases the directory when the node stops or is wanted again, and restarts it in that case.
     pub(crate) async fn run_rejoin(&self) {
         let lifecycle = &self.local.lifecycle;
-        let is_wanted = lifecycle
-            .stop
-            .run_until_cancelled(self.await_recall())
-            .await
-            .is_some();
+        let stop = &lifecycle.stop;
+        let is_wanted = stop.run_until_cancelled(self.await_recall()).await.is_some();
         if !self.has_left_completely() {
             return;
         }

@@ -96,10 +96,8 @@ impl Membership {
         }
         self.local.identity.found_cluster(&random_cluster_id())?;
         let address = self.own_member().address;
-        self.meta
-            .group
-            .initialize(BTreeMap::from([(self.local.id, address)]))
-            .await
+        let group = &self.meta.group;
+        group.initialize(BTreeMap::from([(self.local.id, address)])).await
     }
 
     /// Looks for a cluster until this node can join one, or has founded one.
@@ -291,11 +289,8 @@ impl Membership {
             .take(voters)
             .collect();
         info!(cluster_id, voters = voters.len(), "founding a cluster");
-        self.meta
-            .group
-            .initialize(voters)
-            .await
-            .map_err(|error| error.to_string())
+        let group = &self.meta.group;
+        group.initialize(voters).await.map_err(|error| error.to_string())
     }
 
     /// Answers a founding node: joins its new cluster, unless this node already has a log.
@@ -313,13 +308,11 @@ impl Membership {
         {
             return Err("this node has no seeds, so it founds a cluster of its own".to_owned());
         }
-        self.local
-            .identity
-            .adopt_cluster(&request.cluster_id)
-            .map_err(|error| {
-                warn!(%error, "writing the cluster's id failed");
-                error.to_string()
-            })
+        let identity = &self.local.identity;
+        identity.adopt_cluster(&request.cluster_id).map_err(|error| {
+            warn!(%error, "writing the cluster's id failed");
+            error.to_string()
+        })
     }
 }
 

@@ -85,10 +85,8 @@ impl Node {
         };
         counter!("flotilla_cluster_peers_refused_total").increment(1);
         // Limit the warnings for all peers together: a refused peer tries again and again.
-        if self
-            .local
-            .links
-            .refused_certificates
+        let refused_certificates = &self.local.links.refused_certificates;
+        if refused_certificates
             .lock()
             .should_log("a certificate of another node")
         {

@@ -56,12 +56,8 @@ impl Node {
         if !self.meta.declare_settings().await {
             return Err(meta_failed("the node's settings were not stored"));
         }
-        for slot in self
-            .shards
-            .slots
-            .iter()
-            .filter(|slot| !self.meta.is_placed_here(slot.id))
-        {
+        let slots = &self.shards.slots;
+        for slot in slots.iter().filter(|slot| !self.meta.is_placed_here(slot.id)) {
             let place = Place {
                 shard: u32::from(slot.id),
                 nodes: vec![self.local.id.0],
@@ -73,11 +69,7 @@ impl Node {
         }
         self.local.clock.use_own_clock();
         self.meta.share_eras();
-        let starting = self
-            .shards
-            .slots
-            .iter()
-            .map(|slot| self.start_single_replica(slot));
+        let starting = slots.iter().map(|slot| self.start_single_replica(slot));
         for started in join_all(starting).await {
             started?;
         }
@@ -116,11 +108,8 @@ impl Node {
     /// have received messages that the sending shard has lost. It would take the next ones for
     /// repetitions, and drop them.
     async fn rewind_sources(&self) -> Result<(), StartError> {
-        let led = self
-            .shards
-            .slots
-            .iter()
-            .filter_map(|slot| Some((slot.id, slot.led_here()?)));
+        let slots = &self.shards.slots;
+        let led = slots.iter().filter_map(|slot| Some((slot.id, slot.led_here()?)));
         let led: Vec<_> = led.collect();
         let sources = led
             .iter()

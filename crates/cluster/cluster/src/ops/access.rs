@@ -47,11 +47,8 @@ impl Ops {
             .meta
             .read(|state| state.access().users().growth(&change.users));
         if !growth.is_zero() {
-            self.shards
-                .room
-                .admit(growth)
-                .await
-                .map_err(ChangeError::NoRoom)?;
+            let room = &self.shards.room;
+            room.admit(growth).await.map_err(ChangeError::NoRoom)?;
         }
         change.keeps_earlier_rules = true;
         change.now_ms = self.local.clock.now_ms();
@@ -65,10 +62,7 @@ impl Ops {
             return Err(ChangeError::Refused(response.reason));
         }
         fault!(self.local.config.faults, skips_access_barrier => return Ok(()));
-        Ok(self
-            .routes
-            .barrier
-            .wait(&self.meta, &self.local.links, index)
-            .await?)
+        let barrier = &self.routes.barrier;
+        Ok(barrier.wait(&self.meta, &self.local.links, index).await?)
     }
 }

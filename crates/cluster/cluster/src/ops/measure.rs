@@ -37,12 +37,8 @@ fn register() {
 impl Ops {
     /// The state of the connections to each peer.
     pub fn links(&self) -> Vec<PeerStats> {
-        self.local
-            .links
-            .peers
-            .as_ref()
-            .map(Peers::stats)
-            .unwrap_or_default()
+        let peers = &self.local.links.peers;
+        peers.as_ref().map(Peers::stats).unwrap_or_default()
     }
 
     /// Updates the gauges until the node stops.

@@ -77,26 +77,23 @@ impl Routes {
     fn follow_tenures(&self) {
         let incarnation = self.local.identity.incarnation();
         for (shard, table) in (0..).map(ShardId).zip(&self.tables) {
+            let machine = &self.meta.group.machine;
             // The routes are freed without the locks.
-            let _old = self
-                .meta
-                .group
-                .machine
-                .read_tenure(shard, incarnation, |state, tenure| {
-                    let tenure = if self.local.is_alone() { None } else { tenure };
-                    let mut table = table.write();
-                    if table.tenure != tenure {
-                        let mut unread = tenure.map(|_| sources(state)).unwrap_or_default();
-                        fault!(self.local.config.faults, holds_without_filling => unread.clear());
-                        self.changes().note_all();
-                        return Some(std::mem::replace(&mut *table, Table::new(tenure, unread)));
-                    }
-                    table.unread.retain(|source| match source {
-                        RouteTarget::Node(node) => state.member(*node).is_some_and(|member| !member.down),
-                        RouteTarget::Shard(_) => true,
-                    });
-                    None
+            let _old = machine.read_tenure(shard, incarnation, |state, tenure| {
+                let tenure = if self.local.is_alone() { None } else { tenure };
+                let mut table = table.write();
+                if table.tenure != tenure {
+                    let mut unread = tenure.map(|_| sources(state)).unwrap_or_default();
+                    fault!(self.local.config.faults, holds_without_filling => unread.clear());
+                    self.changes().note_all();
+                    return Some(std::mem::replace(&mut *table, Table::new(tenure, unread)));
+                }
+                table.unread.retain(|source| match source {
+                    RouteTarget::Node(node) => state.member(*node).is_some_and(|member| !member.down),
+                    RouteTarget::Shard(_) => true,
                 });
+                None
+            });
         }
     }
 

@@ -56,11 +56,8 @@ impl Routes {
     /// Whether the queue to a node is above its limit. Then QoS 0 messages are dropped and
     /// publishers are paused.
     pub fn is_forward_congested(&self, node: NodeId, publisher: &str) -> bool {
-        self.local
-            .links
-            .peers
-            .as_ref()
-            .is_some_and(|peers| peers.is_congested(node, lane_of(publisher)))
+        let peers = self.local.links.peers.as_ref();
+        peers.is_some_and(|peers| peers.is_congested(node, lane_of(publisher)))
     }
 }
 

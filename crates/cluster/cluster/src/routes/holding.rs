@@ -65,14 +65,11 @@ impl Routes {
     pub(super) fn find_here(&self, filter: &str) -> FoundRoute {
         let shard = self.shard_of_filter(filter);
         let incarnation = self.local.identity.incarnation();
-        let found = self
-            .meta
-            .group
-            .machine
-            .read_tenure(shard, incarnation, |state, tenure| {
-                let table = self.tables[usize::from(shard)].read();
-                (tenure.is_some() && table.tenure == tenure).then(|| table.find(filter, state))
-            });
+        let machine = &self.meta.group.machine;
+        let found = machine.read_tenure(shard, incarnation, |state, tenure| {
+            let table = self.tables[usize::from(shard)].read();
+            (tenure.is_some() && table.tenure == tenure).then(|| table.find(filter, state))
+        });
         if !self.local.lease.serves() {
             return FoundRoute::default();
         }

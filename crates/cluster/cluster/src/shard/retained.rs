@@ -144,11 +144,8 @@ impl Shards {
             if slot.led_here().is_some() {
                 return ReadRetained::answer_in(self.answer_retained(request.clone()).await);
             }
-            self.local
-                .links
-                .ask_leader(slot.as_ref(), request.clone())
-                .await
-                .ok()
+            let links = &self.local.links;
+            links.ask_leader(slot.as_ref(), request.clone()).await.ok()
         };
         retry(READ_TIMEOUT, PAUSE, ask).await
     }
