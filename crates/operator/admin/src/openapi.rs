@@ -55,11 +55,8 @@ pub(crate) fn complete(mut generated: OpenApi) -> String {
         .schema_from::<api::TraceLine>();
     let mut schemas: Vec<_> = events.build().schemas.into_iter().collect();
     <api::TraceLine as utoipa::ToSchema>::schemas(&mut schemas);
-    generated
-        .components
-        .get_or_insert_default()
-        .schemas
-        .extend(schemas);
+    let components = generated.components.get_or_insert_default();
+    components.schemas.extend(schemas);
     let mut document = json!(generated);
     document["info"] = json!({
         "title": "Flotilla",

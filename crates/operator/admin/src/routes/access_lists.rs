@@ -179,18 +179,15 @@ impl Lists {
         for since_ms in added.flat_map(|added| &mut added.since_ms) {
             *since_ms = self.cluster.clock().time_of(Date::from_unix_ms(*since_ms));
         }
-        self.cluster
-            .ops()
-            .change_access(change)
-            .await
-            .map_err(|error| match error {
-                ChangeError::Refused(reason) if [refusal::NO_USER, refusal::NO_BAN].contains(&&*reason) => {
-                    AdminError::NotFound(reason)
-                }
-                ChangeError::Refused(reason) if reason == tag::CHANGED => AdminError::Changed,
-                ChangeError::Refused(reason) => AdminError::Conflict(reason),
-                other => AdminError::Unavailable(other.to_string()),
-            })
+        let ops = self.cluster.ops();
+        ops.change_access(change).await.map_err(|error| match error {
+            ChangeError::Refused(reason) if [refusal::NO_USER, refusal::NO_BAN].contains(&&*reason) => {
+                AdminError::NotFound(reason)
+            }
+            ChangeError::Refused(reason) if reason == tag::CHANGED => AdminError::Changed,
+            ChangeError::Refused(reason) => AdminError::Conflict(reason),
+            other => AdminError::Unavailable(other.to_string()),
+        })
     }
 }
 

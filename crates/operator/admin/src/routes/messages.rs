@@ -52,12 +52,9 @@ pub(crate) async fn retained(
     };
     let mut found = Vec::new();
     for filter in &filters {
+        let shards = operator.cluster().shards();
         // One more than requested shows whether there is another page.
-        let page = operator
-            .cluster()
-            .shards()
-            .retained_page(filter, &query.after, limit + 1)
-            .await;
+        let page = shards.retained_page(filter, &query.after, limit + 1).await;
         found.extend(page.map_err(AdminError::unavailable)?);
     }
     found.sort_by(|one, other| one.topic.cmp(&other.topic));

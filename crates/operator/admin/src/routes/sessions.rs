@@ -42,11 +42,8 @@ pub(crate) async fn save_sessions(
     if query.only_keys {
         place.keys_after = Some(hex::decode(&place.client).unwrap_or_default().into());
     }
-    let copies = operator
-        .cluster()
-        .ops()
-        .session_copies(ShardId(shard), place)
-        .await;
+    let ops = operator.cluster().ops();
+    let copies = ops.session_copies(ShardId(shard), place).await;
     let mut copies = copies.map_err(|error| AdminError::Unavailable(format!("shard {shard}: {error}")))?;
     let now_ms = operator.now_ms();
     for reader in readers(&mut copies.parts) {

@@ -56,11 +56,8 @@ pub(crate) async fn retained_tree(
 /// Says that a topic or filter matches no retained message, and what may have been meant.
 pub(super) async fn nothing_matches(operator: &Operator, config: &Config, filter: &str) -> String {
     let prefix = as_prefix(filter);
-    let below = operator
-        .cluster()
-        .ops()
-        .retained_level(&first_entry(&prefix))
-        .await;
+    let ops = operator.cluster().ops();
+    let below = ops.retained_level(&first_entry(&prefix)).await;
     let advice = if below.items.is_empty() {
         tenant_advice(config).unwrap_or_else(|| "`flotilla ctl retained tree` shows the topics.".to_owned())
     } else {

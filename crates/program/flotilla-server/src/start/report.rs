@@ -63,15 +63,12 @@ impl StartReport {
             // Listing devices is a normal set-up, so each start must not warn of it.
             info!("{warning}");
         }
+        let files = config.node.data_dir.read_dir();
         let screen = Screen {
             config: config.clone(),
             file: loaded.file.clone(),
             certs: flags.certs.clone(),
-            is_data_new: !config
-                .node
-                .data_dir
-                .read_dir()
-                .is_ok_and(|mut files| files.next().is_some()),
+            is_data_new: !files.is_ok_and(|mut files| files.next().is_some()),
             ..Screen::default()
         };
         Self {

@@ -85,11 +85,8 @@ async fn matches_nobody(lists: &Lists, ban: &Ban) -> bool {
         BanKind::Address | BanKind::Fingerprint | BanKind::Tenant | BanKind::Token => false,
         BanKind::Client => matches!(ops.session(name, 0).await, Ok(None)),
         BanKind::User => {
-            let is_in_file = lists
-                .around
-                .password_file
-                .as_ref()
-                .is_some_and(|file| file.knows(name));
+            let password_file = &lists.around.password_file;
+            let is_in_file = password_file.as_ref().is_some_and(|file| file.knows(name));
             if is_in_file || lists.read(|state| state.users().get(name).is_some()) {
                 return false;
             }

@@ -48,13 +48,8 @@ pub(crate) async fn save_streams(this: ThisNode, _: Query<SavedStreamsQuery>) ->
             is_paused: stream.is_paused,
         }
     };
-    let items = operator
-        .cluster()
-        .streams()
-        .all()
-        .into_iter()
-        .map(saved)
-        .collect();
+    let streams = operator.cluster().streams();
+    let items = streams.all().into_iter().map(saved).collect();
     Ok(Json(Items { items }))
 }
 

@@ -291,11 +291,8 @@ async fn read(
         from,
         count_max: count_max as u32,
     };
-    let found = operator
-        .cluster()
-        .streams()
-        .dead_letters(group, partition, read)
-        .await;
+    let streams = operator.cluster().streams();
+    let found = streams.dead_letters(group, partition, read).await;
     Ok(found.map_err(|error| failure(&group.name, &error))?.records)
 }
 

@@ -47,11 +47,8 @@ pub(crate) async fn rewind_group(
         (true, 0) => backlog_of(&operator, group.id).await,
         (true, _) => None,
     };
-    let rewound = operator
-        .cluster()
-        .streams()
-        .rewind(name, position_ms, !skips)
-        .await;
+    let streams = operator.cluster().streams();
+    let rewound = streams.rewind(name, position_ms, !skips).await;
     rewound.map_err(|error| failure(name, &error))?;
     info!(target: "audit", event = "group rewound", name = ?name, to_ms, skipped);
     Ok(Json(Rewound { to_ms, skipped }))
