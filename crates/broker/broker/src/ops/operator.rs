@@ -27,7 +27,6 @@ use cluster::proto::{
     SubscriptionQuery, has_part,
 };
 use cluster::{Cluster, Date, Epoch, KickedBy, NodeId, ProposeError};
-use mqtt_codec::ProtocolVersion;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
 
@@ -385,16 +384,11 @@ pub(crate) fn connection(node: &Arc<Node>, client: &str) -> ConnectionFacts {
             }
         });
     }
-    let protocol = match facts.version {
-        ProtocolVersion::V3_1 => "MQTT 3.1",
-        ProtocolVersion::V3_1_1 => "MQTT 3.1.1",
-        ProtocolVersion::V5 => "MQTT 5.0",
-    };
     ConnectionFacts {
         connected: true,
         address: facts.peer.to_string(),
         listener: facts.listener.to_string(),
-        protocol: protocol.to_owned(),
+        protocol: format!("MQTT {}", facts.version),
         keep_alive_s: u32::from(facts.keep_alive),
         connected_for_s: node.clock.now_ms().saturating_sub(facts.since_ms) / 1000,
         persistent: facts.persistent,
