@@ -54,13 +54,12 @@ pub(crate) async fn ban(
     let bans = vec![bans::checked(&request, lists.now_ms()).map_err(invalid)?];
     let search = tokio::time::timeout(SEARCH_TIMEOUT, matches_nobody(&lists, &bans[0]));
     let matches_nobody = search.await.unwrap_or(false);
-    let mut changed = lists
-        .commit(ChangeAccess {
-            bans,
-            keeps_longer_bans: !query.replace,
-            ..ChangeAccess::default()
-        })
-        .await?;
+    let change = ChangeAccess {
+        bans,
+        keeps_longer_bans: !query.replace,
+        ..ChangeAccess::default()
+    };
+    let mut changed = lists.commit(change).await?;
     info!(target: "audit", event = "ban added", kind = request.kind, value = ?shown_user(&request.value),
         reason = ?request.reason, duration_s = request.duration_s);
     if matches_nobody {
@@ -110,12 +109,11 @@ pub(crate) async fn lift_ban(
     }
     let lifted_bans = stored_forms(&lists, bans::checked(&request, lists.now_ms()).map_err(invalid)?);
     let is_token = lifted_bans[0].kind() == BanKind::Token;
-    let mut changed = lists
-        .commit(ChangeAccess {
-            lifted_bans,
-            ..ChangeAccess::default()
-        })
-        .await?;
+    let change = ChangeAccess {
+        lifted_bans,
+        ..ChangeAccess::default()
+    };
+    let mut changed = lists.commit(change).await?;
     info!(target: "audit", event = "ban lifted", kind = request.kind, value = ?shown_user(&request.value));
     if is_token {
         let warning = "the deleted tenant's old token works again, also for a new tenant of that name";

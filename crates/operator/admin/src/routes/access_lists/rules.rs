@@ -134,12 +134,11 @@ pub(crate) async fn roll_back_rules(
         let reason = "no such earlier version: `flotilla ctl rules history` lists them";
         return Err(AdminError::NotFound(reason.to_owned()));
     }
-    lists
-        .commit(ChangeAccess {
-            rules,
-            ..ChangeAccess::default()
-        })
-        .await
+    let change = ChangeAccess {
+        rules,
+        ..ChangeAccess::default()
+    };
+    lists.commit(change).await
 }
 
 /// The command that replaces the rules if they still have this revision. Without lines, it switches
