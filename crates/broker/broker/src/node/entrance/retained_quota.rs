@@ -20,10 +20,8 @@ impl Owner {
     fn quota(&self) -> Option<Quota> {
         let count = self.messages_max;
         let bytes = self.bytes_max;
-        (count > 0 || bytes > 0).then(|| Quota {
-            measure: Measure::retained(&self.name, ""),
-            max: Amount { count, bytes },
-        })
+        (count > 0 || bytes > 0)
+            .then(|| Quota::new(Measure::retained(&self.name, ""), Amount { count, bytes }))
     }
 }
 
@@ -119,13 +117,9 @@ impl StorageQuotas<'_> {
 }
 
 fn quota_of_all(limits: &Limits) -> Quota {
-    Quota {
-        measure: Measure::retained("", ""),
-        max: Amount {
-            count: limits.retained_messages_max.into(),
-            bytes: limits.retained_bytes_max.get(),
-        },
-    }
+    let count = limits.retained_messages_max.into();
+    let bytes = limits.retained_bytes_max.get();
+    Quota::new(Measure::retained("", ""), Amount { count, bytes })
 }
 
 /// A message as the shards count it: its topic, properties and payload.

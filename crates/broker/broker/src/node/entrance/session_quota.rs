@@ -120,17 +120,12 @@ fn sessions(count: u64) -> Amount {
 }
 
 fn quota_of_all(sessions_max: u32) -> Quota {
-    Quota {
-        measure: Measure::sessions(""),
-        max: sessions(sessions_max.into()),
-    }
+    Quota::new(Measure::sessions(""), sessions(sessions_max.into()))
 }
 
 fn quota_of(tenant: &Tenant) -> Quota {
-    Quota {
-        measure: Measure::sessions(tenant.name()),
-        max: sessions(tenant.quotas().sessions_max.into()),
-    }
+    let max = sessions(tenant.quotas().sessions_max.into());
+    Quota::new(Measure::sessions(tenant.name()), max)
 }
 
 #[cfg(test)]

@@ -33,10 +33,7 @@ impl<'a> TenantQuota<'a> {
     }
 
     fn quota(self) -> Quota {
-        Quota {
-            measure: Measure::stored(self.tenant.name()),
-            max: bytes(self.bytes_max),
-        }
+        Quota::new(Measure::stored(self.tenant.name()), bytes(self.bytes_max))
     }
 }
 

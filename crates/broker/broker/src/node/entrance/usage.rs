@@ -40,6 +40,10 @@ pub(super) struct Quota {
 }
 
 impl Quota {
+    pub(super) fn new(measure: Measure, max: Amount) -> Self {
+        Self { measure, max }
+    }
+
     pub(super) fn is_set(&self) -> bool {
         self.max != Amount::default()
     }
