@@ -76,6 +76,14 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
+    pub(super) fn complete(json: Value, text: String) -> Self {
+        Self {
+            is_complete: true,
+            json,
+            text,
+        }
+    }
+
     pub(super) fn print(&self, ctl: &Ctl<'_>) -> anyhow::Result<ExitCode> {
         ctl.print(&self.json, &self.text)?;
         Ok(exit_code(self.is_complete))

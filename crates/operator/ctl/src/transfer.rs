@@ -288,11 +288,9 @@ fn send(
             progress.update(|| format!("importing {name}: {imported} of {count}"));
         }
     }
-    Ok(Outcome {
-        is_complete: true,
-        json: json!({"valid": count, "imported": imported}),
-        text: format!("{name}: {count} valid, {imported} imported\n"),
-    })
+    let json = json!({"valid": count, "imported": imported});
+    let text = format!("{name}: {count} valid, {imported} imported\n");
+    Ok(Outcome::complete(json, text))
 }
 
 /// Chooses the format: by `--format`, else by a known extension, else by `--output`.

@@ -203,9 +203,6 @@ pub(super) fn restore_login(ctl: &Ctl<'_>, lines: &mut BackupLines) -> anyhow::R
     } else {
         ""
     };
-    Ok(Outcome {
-        is_complete: true,
-        json: json!({"required": saved.login_required}),
-        text: text.to_owned(),
-    })
+    let json = json!({"required": saved.login_required});
+    Ok(Outcome::complete(json, text.to_owned()))
 }

@@ -58,9 +58,6 @@ pub(super) fn restore(
         let body = json!({"backup": head["backup"], "items": items});
         ctl.send(routes::restore_sessions(Verbatim(body)))?;
     }
-    Ok(Outcome {
-        is_complete: true,
-        json: restored.into(),
-        text: format!("restored: {restored} idempotency keys\n"),
-    })
+    let text = format!("restored: {restored} idempotency keys\n");
+    Ok(Outcome::complete(restored.into(), text))
 }

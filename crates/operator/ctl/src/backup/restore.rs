@@ -137,11 +137,7 @@ pub(super) fn restore_archive(
     flags: &RestoreFlags,
     archive: &Archive,
 ) -> anyhow::Result<Outcome> {
-    let mut all = Outcome {
-        is_complete: true,
-        json: json!({"backup": archive.head}),
-        text: format!("{}\n", archive.description()),
-    };
+    let mut all = Outcome::complete(json!({"backup": archive.head}), archive.description() + "\n");
     let mut sections = archive.sections_to_restore();
     sections.retain(|section| flags.wants(section.part()));
     let mut exact = None;
