@@ -228,12 +228,15 @@ fn publish_here(
 ) -> impl Future<Output = Vec<RoutingResult>> + Send + use<> {
     let topics = messages.iter().map(|message| message.stored.topic.as_str());
     let turn = dispatcher.cluster.shards().topic_turn(topics);
-    if turn.has_come() {
+    // An outbox owns its locks under the number of its shard.
+    let source = messages.first().and_then(|first| first.published.source);
+    let sender = source.map(|source| u64::from(source.shard.0));
+    if turn.has_come(sender) {
         return Either::Left(publish_in_turn(dispatcher, messages, turn, is_repeated));
     }
     let dispatcher = Arc::clone(dispatcher);
     Either::Right(async move {
-        turn.wait().await;
+        turn.wait(sender).await;
         publish_in_turn(&dispatcher, messages, turn, is_repeated).await
     })
 }

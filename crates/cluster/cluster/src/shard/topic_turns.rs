@@ -9,6 +9,7 @@
 //! - All locks on a topic have the same owner.
 //! - A lock never waits here. It is refused if another owner has locked one of its topics, or if
 //!   a turn exists for one. So locks can neither block each other nor starve the leader.
+//! - A turn does not wait for a lock of its own sender.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher;
@@ -190,18 +191,20 @@ impl State {
 }
 
 impl TopicTurn {
-    /// Whether nobody has a lock on the topics. No new one is granted while this value exists.
-    pub fn has_come(&self) -> bool {
+    /// Whether no owner other than `sender` has a lock on the topics. No new one is granted while
+    /// this value exists.
+    pub fn has_come(&self, sender: Option<u64>) -> bool {
         let mut state = self.turns.state.lock();
         state.sweep();
-        self.claim.keys.iter().all(|key| state.topics[key].locks == 0)
+        let is_open = |users: &TopicUsers| users.locks == 0 || Some(users.owner) == sender;
+        self.claim.keys.iter().all(|key| is_open(&state.topics[key]))
     }
 
-    /// Waits until the locks on the topics are released, or have expired.
-    pub async fn wait(&self) {
+    /// Waits until the locks of other owners than `sender` are released, or have expired.
+    pub async fn wait(&self, sender: Option<u64>) {
         loop {
             let released = self.turns.released.notified();
-            if self.has_come() {
+            if self.has_come(sender) {
                 return;
             }
             // An expiry wakes nobody.
@@ -241,12 +244,22 @@ mod tests {
         let turn = turns.enter(["b", "c"].into_iter());
         assert!(!turns.try_lock(&request(1, 3, "b")));
         for number in [1, 2] {
-            assert!(!turn.has_come());
+            assert!(!turn.has_come(None));
             turns.try_lock(&request(1, number, ""));
         }
-        assert!(turn.has_come());
+        assert!(turn.has_come(None));
         drop(turn);
         assert!(turns.state.lock().topics.is_empty());
+    }
+
+    #[test]
+    fn the_owner_of_an_abandoned_lock_goes_ahead_of_those_that_wait_for_it() {
+        let turns = Arc::<TopicTurns>::default();
+        assert!(turns.try_lock(&request(1, 1, "a")));
+        let other = turns.enter(["a"].into_iter());
+        let repeat = turns.enter(["a"].into_iter());
+        assert!(repeat.has_come(Some(1)));
+        assert!(!other.has_come(None) && !other.has_come(Some(2)));
     }
 
     #[tokio::test]
@@ -277,11 +290,11 @@ mod tests {
         turns.try_lock(&request(1, 1, "a"));
         let turn = turns.enter(["a"].into_iter());
         for _ in 0..5 {
-            assert!(timeout(TOPIC_LOCK_TIME / 2, turn.wait()).await.is_err());
+            assert!(timeout(TOPIC_LOCK_TIME / 2, turn.wait(None)).await.is_err());
             assert!(turns.try_lock(&request(1, 1, "a")));
         }
         assert!(
-            timeout(TOPIC_LOCK_TIME + 2 * TOPIC_LOCK_RENEWAL, turn.wait())
+            timeout(TOPIC_LOCK_TIME + 2 * TOPIC_LOCK_RENEWAL, turn.wait(None))
                 .await
                 .is_ok()
         );

@@ -4,8 +4,12 @@
 //! through the leaders of their topics' shards. To stay in order, a burst over many topics then
 //! takes a commit for each message. So the outbox's leader locks the topics of such a batch, and
 //! publishes each stage as a `locked_batch`. If the lock is refused, they take the normal path.
+//!
+//! A lock belongs to the outbox, and not to its leader. A leader may fail after it has stored a
+//! stage, and before it has routed it. Its lock then holds other publishers back for some seconds,
+//! while its successor repeats the stage on either path.
 
-use cluster::{OutboxMessage, TopicLock, name_hash};
+use cluster::{OutboxMessage, TopicLock};
 use hash_maps::HashMap;
 
 use super::stages::Path;
@@ -34,9 +38,7 @@ impl OutboxSender<'_> {
         }
         let retained = messages.iter().filter(|message| path_of(message) != Path::Direct);
         let topics = retained.map(|message| message.publication.topic.as_str());
-        // The previous batch has the same owner, because its lock may not be released yet.
-        let owner = name_hash(&self.lane) ^ self.node.cluster.node_id().0;
-        let lock = shards.lock_topics(owner, rand::random(), topics);
+        let lock = shards.lock_topics(u64::from(self.shard.0), rand::random(), topics);
         lock.await.ok()
     }
 }
