@@ -33,7 +33,7 @@ pub(super) enum Answer {
     CaughtUp(Box<Action>),
     /// A message has waited for room, or for other nodes to count what its quotas depend on.
     Prepared(Box<PendingPublish>, Result<(), NotStored>),
-    /// A PUBREL has waited for its turn at the outbox. It has no permit after a timeout.
+    /// A PUBREL has waited for its turn at the outbox. A timeout or an ending leaves no permit.
     Permitted(PacketId, Option<OwnedSemaphorePermit>),
     /// The login service has answered about a PUBLISH.
     Decided(Box<AskedPublish>),
@@ -50,7 +50,7 @@ pub(super) struct Operation {
     request: Option<BoxFuture<'static, Answer>>,
     /// Whether the login service is asked. The wait then says nothing about a shard's load.
     asks_service: bool,
-    /// Whether the request owns a PUBLISH, which would be dropped together with it.
+    /// Whether the request owns a PUBLISH or a PUBREL, which would be dropped together with it.
     is_for_message: bool,
     /// Whether pings wait, because a PINGRESP could seem to confirm that PUBLISH.
     holds_pings: bool,

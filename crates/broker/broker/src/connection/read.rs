@@ -330,4 +330,33 @@ mod tests {
         };
         assert_eq!(answers[4..], [0xD0, 0, 0xD0, 0], "two follow the CONNACK");
     }
+
+    #[tokio::test]
+    async fn a_pubrel_without_a_permit_holds_up_neither_pings_nor_the_end() {
+        let (_files, node) = node().await;
+        let (mut connection, mut client) = connect(&node, "c", ProtocolVersion::V3_1_1, false).await;
+        let handle = &connection.client.handle;
+        let permits = handle.shards().outbox_permits(handle.shard);
+        permits.forget_permits(permits.available_permits());
+        let id = |number| PacketId::new(number).unwrap();
+        connection.act(Action::Release(id(1))).unwrap();
+        let next = Acknowledgement::new(id(2), ReasonCode::Success);
+        for packet in [Packet::PubRel(next), Packet::PingReq] {
+            let bytes = encoded(&packet, ProtocolVersion::V3_1_1);
+            client.write_all(&bytes).await.unwrap();
+        }
+        let mut answers = [0; 6];
+        let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));
+        tokio::select! {
+            end = std::future::poll_fn(|cx| connection.poll(cx)) => panic!("{end:?}"),
+            read = reading => read.unwrap().unwrap(),
+        };
+        assert_eq!(answers[4..], [0xD0, 0], "the PINGRESP follows the CONNACK");
+
+        let cx = &mut Context::from_waker(Waker::noop());
+        assert!(connection.operation.poll(cx).is_none());
+        connection.client.handle.mailbox.close_and_take_messages();
+        let answer = connection.operation.poll(cx);
+        assert!(matches!(answer, Some(Answer::Permitted(_, None))));
+    }
 }

@@ -620,6 +620,11 @@ impl Mailbox {
         inner.events.extract_if(.., |event| event.is_message()).collect()
     }
 
+    /// Whether the connection is ending.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.inner.lock().ended
+    }
+
     /// Takes all remaining events of an ended connection. The mailbox takes no more messages.
     pub(crate) fn drain(&self) -> Vec<Event> {
         let mut inner = self.inner.lock();

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use cluster::proto::Size;
@@ -258,10 +259,17 @@ impl Publishing {
         if permit.is_some() || self.work.is_ending {
             return self.store_pubrel(client, packet_id, permit);
         }
-        operation.start(async move {
-            let permit = timeout(PERMIT_TIMEOUT, permits.acquire_owned()).await;
-            Answer::Permitted(packet_id, permit.ok().and_then(Result::ok))
-        });
+        let mailbox = Arc::clone(&client.handle.mailbox);
+        let mut permit = Box::pin(timeout(PERMIT_TIMEOUT, permits.acquire_owned()));
+        operation.start(std::future::poll_fn(move |cx| {
+            // An ending connection polls this again. A DISCONNECT may be behind the PUBREL.
+            if mailbox.has_ended() {
+                return Poll::Ready(Answer::Permitted(packet_id, None));
+            }
+            let permit = ready!(permit.as_mut().poll(cx));
+            Poll::Ready(Answer::Permitted(packet_id, permit.ok().and_then(Result::ok)))
+        }));
+        operation.hold_message(true);
     }
 
     /// Moves a QoS 2 message to the outbox.
