@@ -28,6 +28,7 @@ pub use net::websocket::{host_name, is_this_machine};
 #[doc(hidden)]
 pub use net::websocket_frames::websocket_payloads;
 pub use ops::operator;
+pub use routing::receipts::AWAITED_ID_PREFIX;
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -17,7 +17,7 @@ use crate::routing::router::{Route, Subscriber};
 /// The user property with a message's id. As a property, the id follows the message everywhere.
 pub(crate) const ID_PROPERTY: &str = "receipt-id";
 /// The start of the id of a message whose receipts a request waits for.
-pub(crate) const AWAITED_ID_PREFIX: &str = "w";
+pub const AWAITED_ID_PREFIX: &str = "w";
 /// The first levels of the topics of receipts, in the view of their subscribers.
 pub(crate) const TOPIC_PREFIX: &str = "$SYS/receipts/";
 

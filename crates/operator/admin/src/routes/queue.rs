@@ -61,7 +61,21 @@ pub(crate) async fn queue(
 }
 
 /// A queue stores no times, but the id of a command begins with the cluster's time at its publish.
-/// That of an integration begins with a letter that is no hex digit.
+/// An awaited one has a prefix. That of an integration begins with a letter that is no hex digit.
 fn time_in_id(id: &str) -> Option<u64> {
+    let id = id.trim_start_matches(broker::AWAITED_ID_PREFIX);
     u64::from_str_radix(id.split_once('-')?.0, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_has_its_time_whether_or_not_a_request_awaits_it() {
+        let awaited = format!("{}1f-2-3", broker::AWAITED_ID_PREFIX);
+        assert_eq!(time_in_id("1f-2-3"), Some(0x1f));
+        assert_eq!(time_in_id(&awaited), Some(0x1f));
+        assert_eq!(time_in_id("r1f-0"), None);
+    }
 }
