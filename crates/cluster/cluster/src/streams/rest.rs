@@ -11,6 +11,7 @@ use cluster_proto::{Member, NodeId, PartitionRequest, Records, partition_request
 use tokio::time::{Instant, sleep};
 
 use super::Streams;
+use super::requests::POLL_TIMEOUT;
 use crate::base::times::{BEAT, POLLING_CALL};
 use crate::shard::Slot;
 use crate::time::Ticks;
@@ -50,7 +51,10 @@ impl Streams {
         if let Some(Request::Borrow(borrow)) = &mut request.request
             && borrow.may_rest
         {
-            permit = self.resting_calls.try_acquire().ok();
+            // A lasting disturbance would end each call, even while a full line delays its answer.
+            if self.disturbed_at.borrow().elapsed() > POLL_TIMEOUT {
+                permit = self.resting_calls.try_acquire().ok();
+            }
             borrow.may_rest = permit.is_some();
         }
         let links = &self.local.links;
