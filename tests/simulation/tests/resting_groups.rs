@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cluster::proto::{Borrow, DeclareStream};
 use cluster::{BorrowedPartition, Cluster};
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use harness::{Client, ConnectOptions, Message};
 use simulator::{Fault, Options, World, connect_at_last, for_seed, run};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -27,36 +27,53 @@ fn options(seed: u64, nodes: usize) -> Options {
     }
 }
 
+/// Sends a member's request for one message. Returns whether it is lent one.
+async fn ask(partition: &mut BorrowedPartition, client: &str, number: u64) -> bool {
+    partition.request_loans(Borrow {
+        client: client.to_owned(),
+        number,
+        credit: 1,
+        may_rest: true,
+        ..Borrow::default()
+    });
+    let answer = poll_fn(|cx| partition.poll_answer(cx)).await;
+    answer.is_some_and(|lent| !lent.page.records.is_empty())
+}
+
 /// The number of requests that a member needs to wait for `IDLE`.
 async fn count_requests(cluster: Cluster) -> Result<u64> {
     let stream = cluster.streams().find(GROUP).context("the group is unknown")?;
     let mut partition = BorrowedPartition::new(cluster.streams(), &stream, 0);
+    let client = format!("worker-{}", cluster.node_id().0);
     let end = Instant::now() + IDLE;
     let mut number = 0;
     loop {
         number += 1;
-        partition.request_loans(Borrow {
-            client: format!("worker-{}", cluster.node_id().0),
-            number,
-            credit: 1,
-            may_rest: true,
-            ..Borrow::default()
-        });
-        let answer = poll_fn(|cx| partition.poll_answer(cx));
+        let answer = ask(&mut partition, &client, number);
         if timeout_at(end, answer).await.is_err() {
             return Ok(number);
         }
     }
 }
 
-async fn wait_on_each_node(world: &World) -> Result<()> {
+/// Declares the group with one partition, and lets the cluster become quiet.
+async fn declare(world: &World) -> Result<()> {
     world.settled(START).await?;
     let declared = world.command(1, |cluster| async move {
-        cluster.streams().declare(GROUP, DeclareStream::default()).await
+        let settings = DeclareStream {
+            partitions: Some(1),
+            ..DeclareStream::default()
+        };
+        cluster.streams().declare(GROUP, settings).await
     });
     declared.await??;
     // Leaderships move to their preferred nodes meanwhile.
     sleep(IDLE).await;
+    Ok(())
+}
+
+async fn wait_on_each_node(world: &World) -> Result<()> {
+    declare(world).await?;
     let counts = world.nodes().map(|node| world.command(node, count_requests));
     for count in try_join_all(counts).await? {
         let count = count?;
@@ -69,6 +86,30 @@ async fn wait_on_each_node(world: &World) -> Result<()> {
 fn an_idle_member_does_not_ask_every_second() {
     for_seed(0, |seed| {
         run(&options(seed, 3), async |world| wait_on_each_node(&world).await)
+    });
+}
+
+async fn delete_during_rest(cluster: Cluster) -> Result<()> {
+    let stream = cluster.streams().find(GROUP).context("the group is unknown")?;
+    let mut partition = BorrowedPartition::new(cluster.streams(), &stream, 0);
+    let answer = timeout(2 * IDLE, ask(&mut partition, "worker", 1));
+    let deleted = async {
+        sleep(IDLE).await;
+        cluster.streams().delete(GROUP, None).await
+    };
+    let (answer, deleted) = join(answer, deleted).await;
+    deleted?;
+    answer.context("the request stays open")?;
+    Ok(())
+}
+
+#[test]
+fn deleting_a_group_ends_its_resting_requests() {
+    for_seed(0, |seed| {
+        run(&options(seed, 1), async |world| {
+            declare(&world).await?;
+            world.command(1, delete_during_rest).await?
+        })
     });
 }
 

@@ -220,8 +220,9 @@ impl Lender {
         let start = self.last_requests.values().map(|last| last.at).min()?;
         let is_idle = |last: &LastRequest| last.may_rest && last.reply.is_some();
         let is_over = start.elapsed() >= REST_MAX || *self.streams.disturbed_at.borrow() >= start;
-        let has_backlog = self.read(|partition| partition.facts().backlog > 0);
-        if is_over || has_backlog || !self.last_requests.values().all(is_idle) {
+        // A deleted partition does not rest, since its members drop their requests without leaving.
+        let is_empty = self.read(|partition| partition.facts().backlog == 0);
+        if is_over || !is_empty || !self.last_requests.values().all(is_idle) {
             return None;
         }
         self.unreported_clients.clear();
