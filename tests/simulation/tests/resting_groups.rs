@@ -113,6 +113,43 @@ fn deleting_a_group_ends_its_resting_requests() {
     });
 }
 
+/// The time from a loan to a resting member, which then falls silent, until another member gets it.
+async fn time_of_silent_loan(cluster: Cluster) -> Result<Duration> {
+    let stream = cluster.streams().find(GROUP).context("the group is unknown")?;
+    let mut silent = BorrowedPartition::new(cluster.streams(), &stream, 0);
+    ensure!(ask(&mut silent, "silent", 1).await, "the member has not rested");
+    let lent_at = Instant::now();
+    let mut other = BorrowedPartition::new(cluster.streams(), &stream, 0);
+    for number in 1..10 {
+        if ask(&mut other, "other", number).await {
+            break;
+        }
+    }
+    Ok(lent_at.elapsed())
+}
+
+#[test]
+fn a_loan_after_a_rest_outlasts_a_short_silence() {
+    for_seed(0, |seed| {
+        run(&options(seed, 1), async |world| {
+            declare(&world).await?;
+            let mut device = connect_at_last(1, ConnectOptions::v5("device")).await?;
+            let published = async {
+                sleep(IDLE).await;
+                device.publish(Message::new("jobs", "job").qos(1)).await
+            };
+            let (kept, published) = join(world.command(1, time_of_silent_loan), published).await;
+            published?;
+            let kept = kept??;
+            ensure!(
+                (2900..4000).contains(&kept.as_millis()),
+                "lent again after {kept:?}"
+            );
+            Ok(())
+        })
+    });
+}
+
 async fn worker(node: usize) -> Result<Client> {
     let options = ConnectOptions::v5(format!("worker-{node}")).persistent();
     let mut worker = connect_at_last(node, options).await?;

@@ -75,6 +75,18 @@ struct LastRequest {
     reply: Option<oneshot::Sender<Records>>,
 }
 
+impl LastRequest {
+    /// Records an answer with messages. After a rest, the member has as much time for its next
+    /// request as after a usual wait.
+    fn note_loan(&mut self) {
+        let now = Instant::now();
+        if now > self.at + POLL_TIMEOUT {
+            self.deadline = Deadline::despite_stall(now, MEMBER_TIMEOUT - POLL_TIMEOUT);
+        }
+        self.at = now;
+    }
+}
+
 pub(super) struct Lender {
     streams: Arc<Streams>,
     shard: ShardId,
@@ -402,7 +414,7 @@ impl Lender {
                 && let Some(last) = self.last_requests.get_mut(&id)
                 && let Some(reply) = last.reply.take()
             {
-                last.at = Instant::now();
+                last.note_loan();
                 answer(reply, records, self.rewinds);
             } else {
                 has_more = true;
