@@ -1,22 +1,11 @@
 //! `flotilla completions`: shell completion scripts, generated from the definition of the command
 //! line.
 
-use std::fmt::Write as _;
-
-use clap::CommandFactory;
+use clap::builder::StyledStr;
+use clap::{Arg, Command, CommandFactory};
 use clap_complete::aot::{Bash, Zsh, generate};
 
 use crate::arguments::{Arguments, Shell};
-
-/// The completions of one command.
-struct CommandCompletions {
-    /// The command with its parents, such as `flotilla ctl clients`.
-    words: String,
-    /// Subcommands, flags and values, each with its help text.
-    next: Vec<(String, String)>,
-    /// Flags that take a value, each with its choices. Without choices, the shell offers files.
-    values: Vec<(String, String)>,
-}
 
 pub(crate) fn script(shell: Shell) -> Vec<u8> {
     let mut command = Arguments::command();
@@ -29,46 +18,53 @@ pub(crate) fn script(shell: Shell) -> Vec<u8> {
     script
 }
 
-fn collect(command: &clap::Command, words: &str, commands: &mut Vec<CommandCompletions>) {
-    let mut next = Vec::new();
-    for inner in command
-        .get_subcommands()
-        .filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
-    {
-        next.push((inner.get_name().to_owned(), first_line(inner.get_about())));
-        collect(inner, &format!("{words} {}", inner.get_name()), commands);
+/// Writes the completions of a command and its subcommands. `words` is the command with its
+/// parents, such as `flotilla ctl clients`. Adds it in quotes to `places`.
+fn complete(command: &Command, words: &str, places: &mut Vec<String>) -> String {
+    let condition = format!("-n '__flotilla_place {words}'");
+    let word_line = |word: &str, help: Option<&StyledStr>| {
+        let help = first_line(help);
+        format!("complete -c flotilla -f {condition} -a {word} -d '{help}'\n")
+    };
+    let mut inner_lines = String::new();
+    let mut lines = String::new();
+    for inner in command.get_subcommands() {
+        let name = inner.get_name();
+        if name != "help" && !inner.is_hide_set() {
+            lines += &word_line(name, inner.get_about());
+            inner_lines += &complete(inner, &format!("{words} {name}"), places);
+        }
     }
-    let mut values = Vec::new();
     for flag in command.get_arguments().filter(|flag| !flag.is_hide_set()) {
-        let choices = flag.get_possible_values();
-        let long = flag
-            .get_long_and_visible_aliases()
-            .into_iter()
-            .flatten()
-            .map(|long| format!("--{long}"));
-        for name in long.chain(flag.get_short().map(|short| format!("-{short}"))) {
-            if flag.get_action().takes_values() {
-                let names: Vec<_> = choices.iter().map(|choice| choice.get_name()).collect();
-                values.push((name.clone(), names.join(" ")));
-            }
-            next.push((name, first_line(flag.get_help())));
+        let value = value_options(flag);
+        let help = first_line(flag.get_help());
+        let long = flag.get_long_and_visible_aliases().unwrap_or_default();
+        let long = long.iter().map(|long| format!("-l {long}"));
+        for name in long.chain(flag.get_short().map(|short| format!("-s {short}"))) {
+            lines += &format!("complete -c flotilla {condition} {name}{value} -d '{help}'\n");
         }
         if flag.is_positional() {
-            next.extend(
-                choices
-                    .iter()
-                    .map(|value| (value.get_name().to_owned(), first_line(value.get_help()))),
-            );
+            for choice in flag.get_possible_values() {
+                lines += &word_line(choice.get_name(), choice.get_help());
+            }
         }
     }
-    commands.push(CommandCompletions {
-        words: words.to_owned(),
-        next,
-        values,
-    });
+    places.push(format!("'{words}'"));
+    inner_lines + &lines
 }
 
-fn first_line(text: Option<&clap::builder::StyledStr>) -> String {
+/// The options of `complete` for the value of a flag. Without choices, the shell offers files.
+fn value_options(flag: &Arg) -> String {
+    let choices = flag.get_possible_values();
+    let names: Vec<_> = choices.iter().map(|choice| choice.get_name()).collect();
+    match (flag.get_action().takes_values(), names.is_empty()) {
+        (false, _) => String::new(),
+        (true, true) => " -r".to_owned(),
+        (true, false) => format!(" -x -a '{}'", names.join(" ")),
+    }
+}
+
+fn first_line(text: Option<&StyledStr>) -> String {
     let text = text.map(ToString::to_string).unwrap_or_default();
     let sentence = text.lines().next().unwrap_or("").split(". ").next().unwrap_or("");
     sentence.replace(['\'', '\\', '`'], "")
@@ -76,15 +72,11 @@ fn first_line(text: Option<&clap::builder::StyledStr>) -> String {
 
 /// The script of `clap_complete` lacks the flags of commands on the third level, such as `ctl users
 /// add`.
-fn fish(mut program: clap::Command) -> String {
+fn fish(mut program: Command) -> String {
     program.build();
-    let mut commands = Vec::new();
-    collect(&program, "flotilla", &mut commands);
-    let known: Vec<String> = commands
-        .iter()
-        .map(|command| format!("'{}'", command.words))
-        .collect();
-    let mut script = format!(
+    let mut places = Vec::new();
+    let lines = complete(&program, "flotilla", &mut places);
+    format!(
         "\
 function __flotilla_place
   set -l place flotilla
@@ -94,31 +86,9 @@ function __flotilla_place
   test \"$place\" = \"$argv\"
 end
 complete -c flotilla -e
-",
-        known.join(" ")
-    );
-    for CommandCompletions { words, next, values } in &commands {
-        for (word, help) in next {
-            let condition = format!("-n '__flotilla_place {words}'");
-            let value = match values.iter().find(|(flag, _)| flag == word) {
-                Some((_, choices)) if choices.is_empty() => " -r".to_owned(),
-                Some((_, choices)) => format!(" -x -a '{choices}'"),
-                None => String::new(),
-            };
-            let kind = if word.starts_with("--") { "-l" } else { "-s" };
-            let _ = match word.strip_prefix("--").or(word.strip_prefix('-')) {
-                Some(flag) => writeln!(
-                    script,
-                    "complete -c flotilla {condition} {kind} {flag}{value} -d '{help}'"
-                ),
-                None => writeln!(
-                    script,
-                    "complete -c flotilla -f {condition} -a {word} -d '{help}'"
-                ),
-            };
-        }
-    }
-    script
+{lines}",
+        places.join(" ")
+    )
 }
 
 #[cfg(test)]
