@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::Context;
 use broker::config::{Log, LogFormat};
 use text_file::needs_escape;
-use tracing::field::{Field, Visit};
+use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
@@ -77,43 +77,23 @@ pub(crate) fn init(config: &Log) -> anyhow::Result<LogControl> {
 struct Fields;
 
 impl<'writer> FormatFields<'writer> for Fields {
-    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
-        let mut line = Line {
-            text: WithoutControls(&mut writer),
-            is_begun: false,
-            result: Ok(()),
-        };
-        fields.record(&mut line);
-        line.result
-    }
-}
-
-/// Writes the fields of one log line, separated by spaces.
-struct Line<W> {
-    text: W,
-    is_begun: bool,
-    result: fmt::Result,
-}
-
-impl<W: Write> Line<W> {
-    fn write(&mut self, name: &str, value: &dyn Debug) -> fmt::Result {
-        if std::mem::replace(&mut self.is_begun, true) {
-            self.text.write_char(' ')?;
-        }
-        match name {
-            "message" => write!(self.text, "{value:?}"),
-            name => write!(self.text, "{name}={value:?}"),
-        }
-    }
-}
-
-impl<W: Write> Visit for Line<W> {
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        // Records of the `log` crate name their origin in fields `log.*`. The target of the line
-        // shows it already.
-        if self.result.is_ok() && !field.name().starts_with("log.") {
-            self.result = self.write(field.name(), value);
-        }
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut line = WithoutControls(writer);
+        let mut separator = "";
+        let mut result: fmt::Result = Ok(());
+        fields.record(&mut |field: &Field, value: &dyn Debug| {
+            // Records of the `log` crate name their origin in fields `log.*`. The target of the
+            // line shows it already.
+            if result.is_err() || field.name().starts_with("log.") {
+                return;
+            }
+            result = match field.name() {
+                "message" => write!(line, "{separator}{value:?}"),
+                name => write!(line, "{separator}{name}={value:?}"),
+            };
+            separator = " ";
+        });
+        result
     }
 }
 
