@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use bytestring::ByteString;
-use flotilla_client::net::{Accepted, Connection, HandshakeError, Target, puback};
+use flotilla_client::net::{Accepted, Connection, HandshakeError, Target, puback, subscribe};
 use mqtt_codec::{
-    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, Publication, QoS, Subscribe,
-    SubscribeFilter, SubscriptionOptions,
+    Connect, ConnectProperties, Disconnect, Packet, PacketId, ProtocolVersion, Publication, QoS,
+    SubscriptionOptions,
 };
 
 use crate::smoke::Refused;
@@ -73,32 +73,15 @@ impl Client {
     }
 
     /// Encodes a SUBSCRIBE for the next flush.
-    pub(crate) fn queue_subscribe(
-        &mut self,
-        filters: &[String],
-        qos: QoS,
-        packet_id: PacketId,
-    ) -> anyhow::Result<()> {
+    pub(crate) fn queue_subscribe(&mut self, filters: &[String], qos: QoS) -> anyhow::Result<()> {
         let options = SubscriptionOptions::with_qos(qos);
-        let filters = filters
-            .iter()
-            .map(|filter| SubscribeFilter {
-                filter: ByteString::from(filter.as_str()),
-                options,
-            })
-            .collect();
-        self.queue(&Packet::Subscribe(Subscribe {
-            packet_id,
-            subscription_id: None,
-            user_properties: Vec::new(),
-            filters,
-        }))
+        self.queue(&subscribe(first_packet_id(), filters, |_| options))
     }
 
     /// Subscribes to all filters and waits for SUBACK. No messages may arrive before that.
     pub(crate) async fn subscribe(&mut self, filters: &[String], qos: QoS) -> anyhow::Result<()> {
         for chunk in filters.chunks(100) {
-            self.queue_subscribe(chunk, qos, first_packet_id())?;
+            self.queue_subscribe(chunk, qos)?;
             self.flush().await?;
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, self.receive())
                 .await

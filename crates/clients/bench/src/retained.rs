@@ -8,7 +8,7 @@ use bytestring::ByteString;
 use mqtt_codec::{Publication, QoS};
 use mqtt_topic::TopicName;
 
-use crate::client::{Client, first_packet_id};
+use crate::client::Client;
 use crate::context::Context;
 use crate::fleet::{Fleet, PublishOptions, connect_all};
 use crate::load::wait_until;
@@ -38,7 +38,7 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<Report> {
     let reading = Instant::now();
     let mut clients = connect_all(context, 's', false, vec![Vec::new(); plan.subscribers.len()]).await?;
     for (client, subscriber) in clients.iter_mut().zip(&plan.subscribers) {
-        client.queue_subscribe(&subscriber.filters, context.args.qos(), first_packet_id())?;
+        client.queue_subscribe(&subscriber.filters, context.args.qos())?;
     }
     fleet.drive_subscribers(clients);
     wait_until(context, || fleet.has_all()).await;
@@ -79,7 +79,7 @@ async fn await_last_stored(context: &Context, plan: &Plan) -> anyhow::Result<()>
         .map(|topic| format!("{topic}/{last}"))
         .collect();
     let mut client = Client::connect(&context.target(0), &context.identity('r', 0, false)).await?;
-    client.queue_subscribe(&filters, QoS::AtMostOnce, first_packet_id())?;
+    client.queue_subscribe(&filters, QoS::AtMostOnce)?;
     client.flush().await?;
     let mut missing = filters.len();
     while missing > 0 {

@@ -10,7 +10,7 @@ use mqtt_topic::TopicName;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::client::{Client, first_packet_id};
+use crate::client::Client;
 use crate::context::Context;
 use crate::fleet::{OPENING_MAX, connect_all};
 use crate::report::{Phase, Report};
@@ -109,7 +109,7 @@ async fn receive_all(
 /// Acknowledges messages up to the one with this payload. Earlier ones may be repeated.
 async fn take(mut client: Client, filter: Option<String>, payload: &Bytes) -> anyhow::Result<()> {
     if let Some(filter) = filter {
-        client.queue_subscribe(&[filter], QoS::AtLeastOnce, first_packet_id())?;
+        client.queue_subscribe(&[filter], QoS::AtLeastOnce)?;
         client.flush().await?;
     }
     loop {

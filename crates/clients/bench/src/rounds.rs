@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use bytestring::ByteString;
-use flotilla_client::net::Target;
-use mqtt_codec::{Packet, Publication, QoS, Unsubscribe};
+use flotilla_client::net::{Target, unsubscribe};
+use mqtt_codec::{Packet, Publication, QoS};
 use mqtt_topic::TopicName;
 
 use crate::args::{Args, Scenario};
@@ -124,13 +124,7 @@ impl Rounds {
             .subscribe(std::slice::from_ref(&filter), QoS::AtLeastOnce)
             .await?;
         let took = began.elapsed();
-        client
-            .send(&Packet::Unsubscribe(Unsubscribe {
-                packet_id: first_packet_id(),
-                user_properties: Vec::new(),
-                filters: vec![ByteString::from(filter)],
-            }))
-            .await?;
+        client.send(&unsubscribe(first_packet_id(), &[filter])).await?;
         match tokio::time::timeout(STEP_TIMEOUT, client.receive())
             .await
             .context("timeout while waiting for UNSUBACK")??

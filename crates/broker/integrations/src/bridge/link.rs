@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::Deadline;
-use flotilla_client::net::{Accepted, Connection, Pings, describe};
+use flotilla_client::net::{Accepted, Connection, Pings, describe, unsubscribe};
 use mqtt_codec::{Acknowledgement, Disconnect, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -19,7 +19,7 @@ use super::mirror::Mirror;
 use super::outbound::Outbound;
 use super::settings::Settings;
 use super::state::State;
-use super::subscriptions::{PACKET_ID, Subscriptions, unsubscribe};
+use super::subscriptions::{PACKET_ID, Subscriptions};
 use crate::failure::{Failure, Kind};
 use crate::lane::wait_for;
 use crate::target::Context;

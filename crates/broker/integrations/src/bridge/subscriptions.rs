@@ -5,9 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_client::net::describe;
-use mqtt_codec::{Packet, PacketId, ProtocolVersion, ReasonCode, RetainHandling};
-use mqtt_codec::{Subscribe, SubscribeFilter, SubscriptionOptions, Unsubscribe};
+use flotilla_client::net::{describe, subscribe, unsubscribe};
+use mqtt_codec::{Packet, PacketId, ProtocolVersion, ReasonCode, RetainHandling, SubscriptionOptions};
 use mqtt_topic::SubscriptionFilter;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -229,29 +228,4 @@ pub(super) fn options(
         },
         _ => SubscriptionOptions::with_qos(settings.qos),
     }
-}
-
-pub(super) fn subscribe(
-    packet_id: PacketId,
-    filters: &[String],
-    options: impl Fn(&str) -> SubscriptionOptions,
-) -> Packet {
-    let filters = filters.iter().map(|filter| SubscribeFilter {
-        filter: filter.as_str().into(),
-        options: options(filter),
-    });
-    Packet::Subscribe(Subscribe {
-        packet_id,
-        subscription_id: None,
-        user_properties: Vec::new(),
-        filters: filters.collect(),
-    })
-}
-
-pub(super) fn unsubscribe(packet_id: PacketId, filters: &[String]) -> Packet {
-    Packet::Unsubscribe(Unsubscribe {
-        packet_id,
-        filters: filters.iter().map(|filter| filter.as_str().into()).collect(),
-        user_properties: Vec::new(),
-    })
 }
