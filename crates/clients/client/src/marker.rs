@@ -2,11 +2,12 @@
 //! all retained and queued messages.
 
 use bytes::Bytes;
-use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode, SubscriptionIds};
+use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, QoS, ReasonCode};
 use mqtt_topic::TopicName;
 
 use crate::failure::Failure;
 use crate::link::Link;
+use crate::net::new_publish;
 use crate::refusal;
 
 const TOPIC_PREFIX: &str = "flotilla/markers/";
@@ -59,15 +60,9 @@ impl Marker {
         // Otherwise the broker's default expiry could end it before a long download does.
         let expiry_s = Some(u32::MAX);
         let payload = self.payload.clone().into();
-        link.send(&Packet::Publish(Publish {
-            dup: false,
-            qos,
-            retain: false,
-            packet_id: PacketId::new(PACKET_ID).filter(|_| self.awaits_puback),
-            topic_alias: None,
-            subscription_ids: SubscriptionIds::default(),
-            publication: Publication::with_properties(self.topic.clone(), Bytes::new(), expiry_s, payload),
-        }))
+        let publication = Publication::with_properties(self.topic.clone(), Bytes::new(), expiry_s, payload);
+        let packet_id = PacketId::new(PACKET_ID).filter(|_| self.awaits_puback);
+        link.send(&Packet::Publish(new_publish(publication, qos, false, packet_id)))
     }
 
     /// Handles a PUBACK. Returns false if it is for another message.

@@ -16,6 +16,6 @@ pub use acks::{Inbox, puback, pubrel};
 pub use connection::{Connection, Undecoded};
 pub use handshake::{Accepted, HandshakeError};
 pub use pings::Pings;
-pub use requests::{subscribe, unsubscribe};
+pub use requests::{new_publish, subscribe, unsubscribe};
 pub use stream::Target;
 pub use tls::TlsOptions;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use mqtt_codec::{Packet, Publish, QoS, ReasonCode, SubscriptionIds};
+use mqtt_codec::{Packet, Publish, QoS, ReasonCode};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Sleep, sleep};
 
@@ -15,6 +15,7 @@ use crate::console::Console;
 use crate::failure::Failure;
 use crate::job::{Job, Start};
 use crate::link::Link;
+use crate::net::new_publish;
 use crate::outbox::Outbox;
 use crate::settings::Settings;
 use crate::stop::Stop;
@@ -46,15 +47,11 @@ pub(crate) fn prepare(arguments: &PubArguments) -> anyhow::Result<(Settings, Pub
         (None, Some(topic)) => topic_name(topic).context("wrong topic in -L")?,
         _ => bail!("name one topic, either with -t or at the end of -L"),
     };
+    let empty = settings.properties.publish.message(topic, Bytes::new());
     let publisher = Publisher {
         template: Publish {
-            dup: false,
-            qos: arguments.qos,
-            retain: arguments.retain,
-            packet_id: None,
             topic_alias: settings.properties.topic_alias,
-            subscription_ids: SubscriptionIds::default(),
-            publication: settings.properties.publish.message(topic, Bytes::new()),
+            ..new_publish(empty, arguments.qos, arguments.retain, None)
         },
         payloads: input::payloads(arguments)?,
         next: None,

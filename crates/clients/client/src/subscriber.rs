@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mqtt_codec::{Acknowledgement, Packet, Publication, Publish, QoS, SubscriptionIds};
+use mqtt_codec::{Acknowledgement, Packet, Publication, Publish, QoS};
 use mqtt_topic::TopicName;
 use time::OffsetDateTime;
 
@@ -19,7 +19,7 @@ use crate::format::Format;
 use crate::job::{Job, Start};
 use crate::link::Link;
 use crate::marker::Marker;
-use crate::net::Inbox;
+use crate::net::{Inbox, new_publish};
 use crate::outbox::Outbox;
 use crate::output::Output;
 use crate::settings::Settings;
@@ -184,15 +184,9 @@ impl Subscriber<'_> {
                 "too many retained messages to remove: use a narrower filter".to_owned(),
             ));
         }
-        self.removals.push(Publish {
-            dup: false,
-            qos: QoS::AtLeastOnce,
-            retain: true,
-            packet_id: None,
-            topic_alias: None,
-            subscription_ids: SubscriptionIds::default(),
-            publication: Publication::new(topic.compact(), Bytes::new()),
-        });
+        let empty = Publication::new(topic.compact(), Bytes::new());
+        let removal = new_publish(empty, QoS::AtLeastOnce, true, None);
+        self.removals.push(removal);
         Ok(())
     }
 

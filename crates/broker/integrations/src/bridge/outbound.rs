@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use broker::operator::{KEY_PROPERTY, Operator, replace_user_properties};
-use flotilla_client::net::{Accepted, Connection, describe};
-use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, Publish, QoS, ReasonCode};
+use flotilla_client::net::{Accepted, Connection, describe, new_publish};
+use mqtt_codec::{Acknowledgement, Packet, PacketId, Publication, QoS, ReasonCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -154,15 +154,8 @@ impl<'a> Outbound<'a> {
         {
             echoes.expect(&publication, Instant::now());
         }
-        let packet = Packet::Publish(Publish {
-            dup: false,
-            qos: self.qos,
-            retain,
-            packet_id,
-            topic_alias: None,
-            subscription_ids: Vec::new(),
-            publication: self.settings.topics.response_to_remote(publication),
-        });
+        let publication = self.settings.topics.response_to_remote(publication);
+        let packet = Packet::Publish(new_publish(publication, self.qos, retain, packet_id));
         match mqtt_codec::encoded_len(&packet, self.settings.version).map_err(|error| error.to_string())? {
             size if size <= self.packet_size_max => Ok(packet),
             size => Err(format!(

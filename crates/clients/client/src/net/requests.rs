@@ -1,6 +1,20 @@
 //! The requests of a client, without their rarely used properties.
 
-use mqtt_codec::{Packet, PacketId, Subscribe, SubscribeFilter, SubscriptionOptions, Unsubscribe};
+use mqtt_codec::{Packet, PacketId, Publication, Publish, QoS};
+use mqtt_codec::{Subscribe, SubscribeFilter, SubscriptionOptions, Unsubscribe};
+
+/// The first PUBLISH of a message, without a topic alias.
+pub fn new_publish(publication: Publication, qos: QoS, retain: bool, packet_id: Option<PacketId>) -> Publish {
+    Publish {
+        dup: false,
+        qos,
+        retain,
+        packet_id,
+        topic_alias: None,
+        subscription_ids: Vec::new(),
+        publication,
+    }
+}
 
 /// A SUBSCRIBE. `options` is called for each filter.
 pub fn subscribe(
