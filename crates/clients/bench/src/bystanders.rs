@@ -84,7 +84,7 @@ async fn pass(
     publication: &Publication,
 ) -> anyhow::Result<()> {
     publisher.publish(publication, false).await?;
-    publisher.await_puback().await?;
+    publisher.await_puback(TIMEOUT).await?;
     loop {
         if let Packet::Publish(publish) = subscriber.receive().await? {
             subscriber.acknowledge(publish.packet_id).await?;

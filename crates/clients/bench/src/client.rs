@@ -83,10 +83,7 @@ impl Client {
         for chunk in filters.chunks(100) {
             self.queue_subscribe(chunk, qos)?;
             self.flush().await?;
-            match tokio::time::timeout(HANDSHAKE_TIMEOUT, self.receive())
-                .await
-                .context("timeout while waiting for SUBACK")??
-            {
+            match self.await_answer("SUBACK", HANDSHAKE_TIMEOUT).await? {
                 Packet::SubAck(ack) => {
                     for reason in ack.reason_codes {
                         Refused::check("SUBSCRIBE", reason)?;
@@ -104,9 +101,15 @@ impl Client {
         Ok(self.flush().await?)
     }
 
+    /// Waits for the next packet. `expected` names it in the error of a timeout.
+    pub(crate) async fn await_answer(&mut self, expected: &str, limit: Duration) -> anyhow::Result<Packet> {
+        let answer = tokio::time::timeout(limit, self.receive()).await;
+        answer.with_context(|| format!("timeout while waiting for {expected}"))?
+    }
+
     /// Waits for the PUBACK of the only publish in flight, and checks its reason code.
-    pub(crate) async fn await_puback(&mut self) -> anyhow::Result<()> {
-        match self.receive().await? {
+    pub(crate) async fn await_puback(&mut self, limit: Duration) -> anyhow::Result<()> {
+        match self.await_answer("PUBACK", limit).await? {
             Packet::PubAck(ack) => Ok(Refused::check("PUBLISH", ack.reason_code)?),
             other => bail!("expected PUBACK, received {other:?}"),
         }

@@ -109,11 +109,7 @@ async fn publish(
     payload.resize(context.args.payload, b'.');
     let publication = Publication::new(topic.clone(), Bytes::from(payload));
     publisher.publish(&publication, false).await?;
-    let answer = tokio::time::timeout(context.args.loss_timeout(), publisher.receive());
-    match answer.await.context("timeout while waiting for PUBACK")?? {
-        Packet::PubAck(ack) if !ack.reason_code.is_error() => Ok(()),
-        other => anyhow::bail!("expected PUBACK, received {other:?}"),
-    }
+    publisher.await_puback(context.args.loss_timeout()).await
 }
 
 /// Receives and acknowledges messages until it is aborted, and connects to the next address

@@ -61,9 +61,7 @@ async fn publish(context: &Context, topic: &str, payload: Bytes, retain: bool) -
     let topic = TopicName::parse(topic.into()).map_err(|error| anyhow!("check --prefix: {error}"))?;
     let mut client = Client::connect(&context.target(0), &context.identity('p', 0, false)).await?;
     client.publish(&Publication::new(topic, payload), retain).await?;
-    timeout(TIMEOUT, client.await_puback())
-        .await
-        .context("timeout while waiting for PUBACK")??;
+    client.await_puback(TIMEOUT).await?;
     client.disconnect().await
 }
 

@@ -125,10 +125,7 @@ impl Rounds {
             .await?;
         let took = began.elapsed();
         client.send(&unsubscribe(first_packet_id(), &[filter])).await?;
-        match tokio::time::timeout(STEP_TIMEOUT, client.receive())
-            .await
-            .context("timeout while waiting for UNSUBACK")??
-        {
+        match client.await_answer("UNSUBACK", STEP_TIMEOUT).await? {
             Packet::UnsubAck(_) => {}
             other => bail!("expected UNSUBACK, received {other:?}"),
         }

@@ -85,9 +85,7 @@ impl SmokeTest {
         let mut publisher = self.connect(&format!("{name}-publisher")).await?;
         let publication = Publication::new(topic, Bytes::from(name.clone()));
         publisher.publish(&publication, false).await?;
-        tokio::time::timeout(STEP_TIMEOUT, publisher.await_puback())
-            .await
-            .context("timeout while waiting for PUBACK")??;
+        publisher.await_puback(STEP_TIMEOUT).await?;
         tokio::time::timeout(STEP_TIMEOUT, await_message(&mut subscriber, name.as_bytes()))
             .await
             .context("the message was acknowledged but did not arrive")??;
