@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::backup::named;
-use super::progress::ReadProgress;
 
 /// Reader for the lines of a backup, without blank ones.
 pub(super) struct BackupLines {
@@ -23,7 +22,9 @@ pub(super) struct BackupLines {
     /// Lines read but not returned yet. Files whose lines end with a carriage return alone are read
     /// as one line.
     waiting: VecDeque<BackupLine>,
-    progress: ReadProgress,
+    bytes_read: u64,
+    /// Size of the file. `None` if unknown.
+    bytes_total: Option<u64>,
     /// Number of lines that `next_line` may still return.
     left: u64,
     /// Number of lines that `next_line` has returned. Blank lines and line endings do not change it.
@@ -49,13 +50,14 @@ impl BackupLines {
         Ok(Self::of(Box::new(BufReader::new(file)), name + ", ", bytes))
     }
 
-    fn of(input: Box<dyn BufRead>, name: String, bytes: Option<u64>) -> Self {
+    fn of(input: Box<dyn BufRead>, name: String, bytes_total: Option<u64>) -> Self {
         Self {
             input,
             name,
             number: 0,
             waiting: VecDeque::new(),
-            progress: ReadProgress::new(bytes),
+            bytes_read: 0,
+            bytes_total,
             left: u64::MAX,
             count: 0,
         }
@@ -77,7 +79,7 @@ impl BackupLines {
             if self.input.read_until(b'\n', &mut bytes)? == 0 {
                 return Ok(None);
             }
-            self.progress.add(bytes.len());
+            self.bytes_read += bytes.len() as u64;
             let text = text_file::decode(&bytes).map_err(|mut error| {
                 error.line += self.number;
                 anyhow!("{}{error}", self.name)
@@ -112,9 +114,12 @@ impl BackupLines {
         Ok(batch)
     }
 
-    /// The part of the file read so far, such as ` (40 %)`.
+    /// The part of the file read so far, such as ` (40 %)`. Empty if its size is unknown.
     pub(super) fn percentage(&self) -> String {
-        self.progress.percentage()
+        match self.bytes_total {
+            None | Some(0) => String::new(),
+            Some(total) => format!(" ({} %)", self.bytes_read.min(total) * 100 / total),
+        }
     }
 }
 
@@ -174,6 +179,20 @@ mod tests {
 
     fn lines(bytes: &'static [u8]) -> BackupLines {
         BackupLines::of(Box::new(bytes), "a.jsonl, ".to_owned(), None)
+    }
+
+    #[test]
+    fn percentage_needs_a_known_size() {
+        let of_size = |size| BackupLines::of(Box::new("1234\n12345\n".as_bytes()), String::new(), size);
+        let mut read = of_size(Some(10));
+        read.next_line().unwrap();
+        assert_eq!(read.percentage(), " (50 %)");
+        // More than the expected size, if the file grows meanwhile.
+        read.next_line().unwrap();
+        assert_eq!(read.percentage(), " (100 %)");
+        for unknown in [None, Some(0)] {
+            assert_eq!(of_size(unknown).percentage(), "");
+        }
     }
 
     #[test]

@@ -95,35 +95,6 @@ fn write_best_effort(text: &str) {
     let _ = err.write_all(text.as_bytes()).and_then(|()| err.flush());
 }
 
-/// Progress of reading a file.
-pub(super) struct ReadProgress {
-    bytes_read: u64,
-    /// Size of the file. `None` if unknown or empty.
-    bytes_total: Option<u64>,
-}
-
-impl ReadProgress {
-    /// Begins with a file of this size, if it is known.
-    pub(super) fn new(bytes_total: Option<u64>) -> Self {
-        Self {
-            bytes_read: 0,
-            bytes_total: bytes_total.filter(|bytes| *bytes > 0),
-        }
-    }
-
-    /// Counts bytes that were read.
-    pub(super) fn add(&mut self, count: usize) {
-        self.bytes_read += count as u64;
-    }
-
-    /// Formats the progress as ` (40 %)`. Empty if the size is unknown.
-    pub(super) fn percentage(&self) -> String {
-        let percent = |total| self.bytes_read.min(total) * 100 / total;
-        let total = self.bytes_total;
-        total.map_or(String::new(), |total| format!(" ({} %)", percent(total)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,18 +103,5 @@ mod tests {
     fn terminal_updates_replace_each_other() {
         assert_eq!(formatted("7 sessions", Display::Terminal), "\x1b[K7 sessions\r");
         assert_eq!(formatted("7 sessions", Display::Lines), "7 sessions\n");
-    }
-
-    #[test]
-    fn percentage_needs_a_known_size() {
-        let mut read = ReadProgress::new(Some(10));
-        read.add(5);
-        assert_eq!(read.percentage(), " (50 %)");
-        // More than the expected size, if the file grows meanwhile.
-        read.add(6);
-        assert_eq!(read.percentage(), " (100 %)");
-        for unknown in [None, Some(0)] {
-            assert_eq!(ReadProgress::new(unknown).percentage(), "");
-        }
     }
 }
