@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use api::{SavedSessionsQuery, SessionLine, routes};
 use config::TimeSpan;
+use serde::Serialize;
 use serde_json::{Value, json};
 use terminal::plain;
 
@@ -85,7 +86,7 @@ pub(super) fn run(ctl: &Ctl<'_>, noun: &Noun<ClientFlags, SessionsCommand>) -> a
 }
 
 /// Number of backup lines of each kind.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Count {
     sessions: u64,
     messages: u64,
@@ -103,15 +104,11 @@ impl Count {
     fn summary(&self) -> String {
         format!("{} sessions, {} messages", self.sessions, self.messages)
     }
-
-    fn to_json(&self) -> Value {
-        json!({"sessions": self.sessions, "messages": self.messages})
-    }
 }
 
 /// The content of the last line.
 fn end_of(sessions: &Count, streams: &StreamCount) -> Value {
-    let mut end = sessions.to_json();
+    let mut end = json!(sessions);
     if *streams != StreamCount::default() {
         (end["streams"], end["stream_messages"]) = (streams.streams.into(), streams.messages.into());
     }

@@ -252,7 +252,7 @@ impl<'a> Restoring<'a> {
     /// `is_own`: the backup is of this cluster, so the sessions that stay have had its messages.
     fn finish(&self, is_complete: bool, is_own: bool) -> Outcome {
         let mut json = json!({
-            "restored": self.restored.to_json(), "known": self.known.to_json(), "newer": self.newer.to_json(),
+            "restored": self.restored, "known": self.known, "newer": self.newer,
             "full": self.full, "failed": self.failed, "whole": is_complete,
         });
         if self.expired() > 0 {
