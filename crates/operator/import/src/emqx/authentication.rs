@@ -295,7 +295,7 @@ fn read_users(
     let name = get("bootstrap_file").map_or("etc/auth-built-in-db-bootstrap.csv", |file| &file.value);
     let bootstrap = node.folders.resolve(name);
     if bootstrap.is_file() && export != Some(&bootstrap) {
-        users.read_initial(&bootstrap, &algorithm, findings)?;
+        users.add_rows(&bootstrap, &text_file::read(&bootstrap)?, &algorithm, findings)?;
         findings.note(&SourceLine::new(&bootstrap, 0), "", "read as well");
     }
     if export.is_none() {

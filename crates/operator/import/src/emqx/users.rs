@@ -32,7 +32,7 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Reads an export.
+    /// Reads an export, before any other source of users.
     ///
     /// # Errors
     /// The file cannot be read, or has none of the formats.
@@ -47,23 +47,12 @@ impl Users {
             Ok(export) if export.contains_key("version") => {
                 self.add_export(path, &text, &export, algorithm, findings)
             }
-            _ => self.add_rows(path, &text, algorithm, &HashSet::new(), findings)?,
+            _ => self.add_rows(path, &text, algorithm, findings)?,
         }
         if self.list.is_empty() {
             findings.warning(&SourceLine::new(path, 0), "", "no users were converted");
         }
         Ok(())
-    }
-
-    /// Reads a bootstrap file. As in EMQX, it does not change users that exist.
-    pub(super) fn read_initial(
-        &mut self,
-        path: &Path,
-        algorithm: &Algorithm,
-        findings: &mut Findings,
-    ) -> anyhow::Result<()> {
-        let existing = self.names.clone();
-        self.add_rows(path, &text_file::read(path)?, algorithm, &existing, findings)
     }
 
     /// Adds a user from the configuration of EMQX 4, unless it exists.
@@ -84,15 +73,16 @@ impl Users {
         }
     }
 
-    fn add_rows(
+    /// Adds the rows of an export or a bootstrap file. As in EMQX, existing users do not change.
+    pub(super) fn add_rows(
         &mut self,
         path: &Path,
         text: &str,
         algorithm: &Algorithm,
-        skipped: &HashSet<String>,
         findings: &mut Findings,
     ) -> anyhow::Result<()> {
         let file = SourceLine::new(path, 0);
+        let existing = self.names.clone();
         let mut has_hashes = false;
         let read = rows::for_each(text, &["user_id"], |mut row| {
             if row.is_csv {
@@ -108,7 +98,7 @@ impl Users {
             }
             let name = value(&row, "user_id").unwrap_or_default();
             let place = SourceLine::new(path, row.line);
-            if skipped.contains(name) {
+            if existing.contains(name) {
                 return Ok(());
             }
             has_hashes |= value(&row, "password_hash").is_some_and(|hash| !hash.starts_with("$2"));
