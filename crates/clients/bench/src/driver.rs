@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use flotilla_client::net::{Inbox, Pings, pubrel};
-use mqtt_codec::Packet;
+use mqtt_codec::{Packet, QoS};
 use tokio::sync::watch;
 
 use crate::client::Client;
@@ -79,10 +79,12 @@ impl Driver {
     }
 
     async fn run(mut self, mut stages: watch::Receiver<Stage>) -> Outcome {
-        if let Some(publisher) = &mut self.publisher {
-            publisher.window = publisher
-                .window
-                .min(publisher.unacknowledged_max(self.client.accepted.receive_maximum));
+        // The broker's Receive Maximum does not limit QoS 0.
+        if let Some(publisher) = &mut self.publisher
+            && publisher.qos != QoS::AtMostOnce
+        {
+            let allowed = u64::from(self.client.accepted.receive_maximum);
+            publisher.window = publisher.window.min(allowed);
         }
         let error = loop {
             let stage = *stages.borrow_and_update();
@@ -93,18 +95,13 @@ impl Driver {
                 break Some(error);
             }
         };
-        let Self {
-            client,
-            publisher,
-            subscriber,
-            ..
-        } = self;
         if error.is_none() {
             // The measurement is complete, so errors of the broker no longer matter here.
-            let _ = tokio::time::timeout(Duration::from_secs(2), client.disconnect()).await;
+            let _ = tokio::time::timeout(Duration::from_secs(2), self.client.disconnect()).await;
         }
-        let given_up = publisher.map_or(0, |publisher| publisher.given_up);
-        let (trackers, unexpected) = subscriber
+        let given_up = self.publisher.map_or(0, |publisher| publisher.given_up);
+        let (trackers, unexpected) = self
+            .subscriber
             .map(|subscriber| (subscriber.trackers, subscriber.unexpected))
             .unwrap_or_default();
         Outcome {

@@ -58,15 +58,6 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Maximum number of unacknowledged messages that the broker allows.
-    pub(crate) fn unacknowledged_max(&self, receive_maximum: u16) -> u64 {
-        if self.qos == QoS::AtMostOnce {
-            u64::MAX
-        } else {
-            u64::from(receive_maximum)
-        }
-    }
-
     /// Publishes as many messages as possible now. Returns whether there were any.
     pub(crate) fn publish(&mut self, client: &mut Client, stats: &Stats, context: &mut Context<'_>) -> bool {
         let now_ns = stats.now_ns();
