@@ -3,57 +3,42 @@
 use std::thread::{self, JoinHandle};
 
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 
 /// Worker threads; they stop on drop.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Workers {
-    threads: Vec<Worker>,
-}
-
-#[derive(Debug)]
-struct Worker {
-    handle: Handle,
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    handles: Vec<Handle>,
+    threads: Vec<JoinHandle<()>>,
+    stop: watch::Sender<()>,
 }
 
 impl Workers {
     /// Starts the given number of threads.
     pub(crate) fn start(count: usize) -> anyhow::Result<Self> {
-        let threads = (0..count).map(Worker::start).collect::<Result<_, _>>()?;
-        Ok(Self { threads })
+        let mut workers = Self::default();
+        for index in 0..count {
+            let runtime = Builder::new_current_thread().enable_all().build()?;
+            workers.handles.push(runtime.handle().clone());
+            let mut stop = workers.stop.subscribe();
+            let thread = thread::Builder::new().name(format!("bench-{index}"));
+            workers.threads.push(thread.spawn(move || {
+                let _ = runtime.block_on(stop.changed());
+            })?);
+        }
+        Ok(workers)
     }
 
     /// The runtime for a group of connections.
     pub(crate) fn handle(&self, group: usize) -> &Handle {
-        &self.threads[group % self.threads.len()].handle
+        &self.handles[group % self.handles.len()]
     }
 }
 
-impl Worker {
-    fn start(index: usize) -> anyhow::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
-        let (stop, stopped) = oneshot::channel::<()>();
-        let thread = thread::Builder::new()
-            .name(format!("bench-{index}"))
-            .spawn(move || {
-                // Dropping the sender stops the thread, so an error is expected here.
-                let _ = runtime.block_on(stopped);
-            })?;
-        Ok(Self {
-            handle,
-            stop: Some(stop),
-            thread: Some(thread),
-        })
-    }
-}
-
-impl Drop for Worker {
+impl Drop for Workers {
     fn drop(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take() {
+        self.stop.send_replace(());
+        for thread in self.threads.drain(..) {
             // The runtime catches panics of tasks, so there is nothing to report here.
             let _ = thread.join();
         }
