@@ -47,6 +47,14 @@ impl Arrival {
             Self::Forwarded(propose, _) => propose.may_wait,
         }
     }
+
+    /// Whether it has proposals that would wait for a round, if there were rounds.
+    fn is_load(&self) -> bool {
+        match self {
+            Self::Own(entry) => entry.load > 0,
+            Self::Forwarded(propose, _) => propose.load > 0,
+        }
+    }
 }
 
 impl Shards {
@@ -59,15 +67,22 @@ impl Shards {
         while let Some(Some(first)) = stop.run_until_cancelled(arrivals.recv()).await {
             gathered.push(first);
             self.gather(&slot, &mut arrivals, &mut gathered).await;
-            if !gathered.iter().all(Arrival::may_wait) {
+            let has_rounds = self.rounds.length().is_some();
+            let is_urgent = |arrival: &Arrival| !arrival.may_wait() && (has_rounds || !arrival.is_load());
+            if gathered.iter().any(is_urgent) {
                 urgent_at = Instant::now();
             }
             slot.is_in_round
                 .store(urgent_at.elapsed() > URGENT_FOR, Ordering::Relaxed);
             for arrival in gathered.drain(..) {
+                // Usually, only the followers that wait for an entry learn of its commit at once. A
+                // quiet node reports urgent entries to all, since no later entry would do so soon.
+                let delays_notices = !self.local.is_alone() && (has_rounds || !is_urgent(&arrival));
                 match arrival {
-                    Arrival::Own(entry) => self.take_own(&slot, entry).await,
-                    Arrival::Forwarded(propose, reply) => self.take_forwarded(&slot, propose, reply).await,
+                    Arrival::Own(entry) => self.take_own(&slot, entry, delays_notices).await,
+                    Arrival::Forwarded(propose, reply) => {
+                        self.take_forwarded(&slot, propose, reply, delays_notices).await;
+                    }
                 }
             }
         }
@@ -87,12 +102,6 @@ impl Shards {
             let Ok(Some(next)) = next else { return };
             gathered.push(next);
         }
-    }
-
-    /// Whether only the followers that wait for an entry learn of its commit at once. A quiet node
-    /// reports urgent entries to all, since no later entry would do so soon.
-    fn delays_notices(&self, is_in_round: bool) -> bool {
-        !self.local.is_alone() && (is_in_round || self.rounds.length().is_some())
     }
 
     /// The cluster downtime by which the shard still has to postpone the expiry of sessions. Every
@@ -131,7 +140,7 @@ impl Shards {
         self.local.clock.is_known() && !self.local.disk.reserve.is_waited_for()
     }
 
-    async fn take_own(&self, slot: &Slot, entry: ProposedEntry) {
+    async fn take_own(&self, slot: &Slot, entry: ProposedEntry, delays_notices: bool) {
         let proposer = slot.proposer.clone();
         let number = entry.number;
         let (Some(group), true) = (slot.led_here(), self.may_write()) else {
@@ -143,7 +152,7 @@ impl Shards {
         };
         let payload = Payload {
             sync_time,
-            delays_notices: entry.is_for_leader || self.delays_notices(entry.may_wait),
+            delays_notices: entry.is_for_leader || delays_notices,
             unread_until: None,
             bytes: self.stamped(
                 &entry.encoded,
@@ -158,7 +167,7 @@ impl Shards {
         .await;
     }
 
-    async fn take_forwarded(&self, slot: &Arc<Slot>, propose: Propose, reply: Reply) {
+    async fn take_forwarded(&self, slot: &Arc<Slot>, propose: Propose, reply: Reply, delays_notices: bool) {
         let Some(group) = slot.replica() else {
             return reply.send(slot.refusal(Reason::NoReplica));
         };
@@ -171,7 +180,7 @@ impl Shards {
         }
         let payload = Payload {
             sync_time: sync_time_of(propose.may_wait),
-            delays_notices: propose.is_for_leader || self.delays_notices(propose.may_wait),
+            delays_notices: propose.is_for_leader || delays_notices,
             unread_until: None,
             bytes: self.stamped(
                 &propose.entry,

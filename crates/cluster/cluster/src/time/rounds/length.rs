@@ -1,7 +1,8 @@
 //! The length of a node's rounds, which follows its load.
 //!
 //! The length depends on what commits would cost *without* rounds: the rate of proposals, times the
-//! cost of one commit. Rounds change neither of these, so the length cannot oscillate.
+//! cost of one commit. Unlike the measured CPU time, that does not fall as soon as rounds begin, so
+//! the length does not swing back.
 //!
 //! For example, 2,000 proposals a second would take 40 % of two cores. They get 40 % of the longest
 //! round, rounded down to 4 ms. Lengths are powers of two, so the longer rounds of one node begin
@@ -13,8 +14,8 @@ use super::ROUND_MAX;
 
 /// The period in which proposals are counted.
 pub(super) const PERIOD: Duration = Duration::from_millis(250);
-/// Timers cannot keep shorter rounds.
-const ROUND_MIN: Duration = Duration::from_millis(1);
+/// Timers are exact only to a millisecond, so shorter rounds would not meet, and save nothing.
+const ROUND_MIN: Duration = Duration::from_millis(2);
 /// The CPU time that an entry takes on a replica, whatever it holds. Most of it goes to system
 /// calls and to waking threads.
 const COMMIT_CPU: Duration = Duration::from_micros(400);

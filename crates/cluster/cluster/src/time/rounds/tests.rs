@@ -60,7 +60,8 @@ async fn rounds_grow_with_the_share_of_the_cores_or_of_the_disk() {
     let with_sync_of = |sync| Capacity { sync, ..large };
     for (capacity, rate, expected_ms) in [
         (SMALL, 100, 0),
-        (SMALL, 450, 1),
+        (SMALL, 400, 0),
+        (SMALL, 900, 2),
         (SMALL, 2000, 4),
         (SMALL, 10_000, 16),
         (large, 2000, 0),
@@ -128,7 +129,7 @@ async fn a_node_keeps_to_the_longest_rounds_of_its_leaders_and_does_not_pass_the
 
     let asked = node(SMALL, true);
     let mut lengths = BTreeSet::new();
-    for length_asked in [4, 1, 2] {
+    for length_asked in [4, 2] {
         asked.join(length_asked * MILLISECOND);
         lengths.insert(length_ms(&asked));
     }
