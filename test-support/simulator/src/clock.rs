@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
 use cluster::Clock;
 
@@ -18,5 +19,10 @@ impl Clock for SimulatedClock {
     fn now_ms(&self) -> u64 {
         let ahead_ms = self.ahead_ms.load(Ordering::Relaxed);
         (EPOCH_MS + self.elapsed_ms.load(Ordering::Relaxed)).saturating_add_signed(ahead_ms)
+    }
+
+    /// A simulated machine is always busy for a quarter of the time, so small loads get rounds.
+    fn cpu_time(&self) -> Duration {
+        Duration::from_millis(self.elapsed_ms.load(Ordering::Relaxed)) / 4
     }
 }

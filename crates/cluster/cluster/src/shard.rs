@@ -32,7 +32,6 @@ mod topic_turns;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use cluster_proto::{ShardId, StreamRecord};
 use cluster_state::shard_of;
@@ -44,7 +43,7 @@ use crate::local::LocalNode;
 use crate::meta::MetaGroup;
 use crate::raft::{Machine, RaftGroup, group_of};
 use crate::room::Room;
-use crate::time::{Capacity, Rounds};
+use crate::time::{Clock, Rounds, Usage};
 
 pub(crate) use body_cache::Bodies;
 pub(crate) use intake::{Arrival, propose_here};
@@ -87,6 +86,21 @@ pub struct Shards {
     protocol: AtomicU32,
 }
 
+/// Reads the usage of this node. Calls to other nodes may outlive it, so this keeps no log open.
+fn usage_reader(local: &LocalNode, log: &Arc<RaftLog>) -> impl Fn() -> Usage + use<> {
+    let cores = tokio::runtime::Handle::current().metrics().num_workers();
+    let (clock, log) = (local.clock.clone(), Arc::downgrade(log));
+    move || {
+        let (entries, sync) = log.upgrade().map(|log| log.pace()).unwrap_or_default();
+        Usage {
+            cores,
+            sync,
+            cpu_time: clock.cpu_time(),
+            entries,
+        }
+    }
+}
+
 impl Shards {
     pub(crate) fn new(
         local: &Arc<LocalNode>,
@@ -96,15 +110,12 @@ impl Shards {
         context: ShardContext,
     ) -> Self {
         let log = Arc::new(log);
-        let cores = tokio::runtime::Handle::current().metrics().num_workers();
-        // Calls to other nodes hold the rounds, and must not keep the log open.
-        let open_log = Arc::downgrade(&log);
-        let capacity = move || Capacity {
-            cores,
-            sync: open_log
-                .upgrade()
-                .map_or(Duration::ZERO, |log| log.usual_sync_duration()),
-        };
+        let rounds = Rounds::new(
+            local.clock.clone(),
+            usage_reader(local, &log),
+            local.config.has_rounds,
+            local.config.faults,
+        );
         Self {
             local: local.clone(),
             meta: meta.clone(),
@@ -116,12 +127,7 @@ impl Shards {
             log,
             context,
             room: Room::new(local, meta),
-            rounds: Arc::new(Rounds::new(
-                local.clock.clone(),
-                capacity,
-                local.config.has_rounds,
-                local.config.faults,
-            )),
+            rounds: Arc::new(rounds),
             queue_notices: queue_notices::QueueNotices::default(),
             named_bodies: named_bodies::NamedBodies::default(),
             retained_questions: NodeQueues::default(),

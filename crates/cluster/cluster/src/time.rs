@@ -13,7 +13,7 @@ pub(crate) use cluster_clock::ClockChange;
 pub use cluster_clock::ClusterClock;
 pub use deadline::{Deadline, timeout_despite_stall};
 pub(crate) use record::ClockRecord;
-pub(crate) use rounds::{Capacity, Rounds, Timing};
 pub use rounds::{LONG_ROUND, ROUND_MAX, RoundRole};
+pub(crate) use rounds::{Rounds, Timing, Usage};
 pub(crate) use ticks::Ticks;
 pub use ticks::next_tick;

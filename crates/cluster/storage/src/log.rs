@@ -259,9 +259,10 @@ impl RaftLog {
         self.synced.record(self.writer.synced());
     }
 
-    /// The median duration of the latest syncs, roughly.
-    pub fn usual_sync_duration(&self) -> Duration {
-        self.writer.measure.usual_sync()
+    /// The number of entries written since the log was opened, and the usual duration of a sync.
+    pub fn pace(&self) -> (u64, Duration) {
+        let measure = &self.writer.measure;
+        (measure.entry_count.load(Ordering::Relaxed), measure.usual_sync())
     }
 }
 

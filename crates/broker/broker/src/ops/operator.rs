@@ -27,7 +27,6 @@ use cluster::proto::{
     SubscriptionQuery, has_part,
 };
 use cluster::{Cluster, Date, Epoch, KickedBy, NodeId, ProposeError};
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
 
 use crate::limits::overload::resident_bytes;
@@ -351,13 +350,12 @@ pub(crate) fn numbers(node: &Node) -> NodeNumbers {
 }
 
 fn resources(node: &Node) -> NodeResources {
-    let cpu = clock_gettime(ClockId::ProcessCPUTime);
     let (memory_used_bytes, memory_budget_bytes) = *node.overload.memory.lock();
     let (disk_free_bytes, disk_total_bytes) = node.cluster.disk_space().unwrap_or_default();
     let (disk, memory) = node.cluster.room().outlooks();
     NodeResources {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        cpu_ms: (cpu.tv_sec * 1000 + cpu.tv_nsec / 1_000_000) as u64,
+        cpu_ms: node.clock.cpu_time().as_millis() as u64,
         cores: std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32),
         memory_used_bytes,
         memory_budget_bytes,

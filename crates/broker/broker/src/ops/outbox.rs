@@ -325,11 +325,15 @@ async fn repeat_timers(node: &Node, lane: &Arc<str>, messages: &[OutboxMessage])
     distribute::publish(&node.dispatcher, lane, copies, RoundRole::Skips).await;
 }
 
-/// Whether a repetition has no effect. Shards and nodes recognize one with QoS 2, but a new
-/// subscriber could end on an old retained value.
+/// Whether a repetition does no harm. Shards and nodes recognize one with QoS 2, but a new
+/// subscriber could end on an old retained value. A receipt may arrive twice.
 fn is_harmless_twice(message: &OutboxMessage) -> bool {
     let stored = &message.publication;
-    matches!(message.kind, OutboxKind::Plain) && stored.qos == 2 && !stored.retain
+    match message.kind {
+        OutboxKind::Plain => stored.qos == 2 && !stored.retain,
+        OutboxKind::Receipt(_) => true,
+        _ => false,
+    }
 }
 
 /// Removes sent messages from the outbox. With `may_wait`, the shard's next log entry may do so.

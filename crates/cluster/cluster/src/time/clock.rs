@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::cluster_clock::ClusterClock;
 
@@ -21,6 +21,11 @@ pub trait Clock: Send + Sync {
     /// was set.
     fn since_boot(&self) -> Option<SinceBoot> {
         None
+    }
+
+    /// The CPU time that the process has taken, or zero if that is unknown.
+    fn cpu_time(&self) -> Duration {
+        Duration::ZERO
     }
 
     /// Returns this clock as a `ClusterClock`, if it is one.
@@ -59,6 +64,11 @@ impl Clock for SystemClock {
         let now = SystemTime::now();
         now.duration_since(UNIX_EPOCH)
             .map_or(0, |since| since.as_millis() as u64)
+    }
+
+    fn cpu_time(&self) -> Duration {
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+        time.try_into().unwrap_or_default()
     }
 
     #[cfg(target_os = "linux")]

@@ -444,6 +444,10 @@ impl Clock for ClusterClock {
         self.own.since_boot()
     }
 
+    fn cpu_time(&self) -> Duration {
+        self.own.cpu_time()
+    }
+
     fn of_cluster(self: Arc<Self>) -> Option<Arc<ClusterClock>> {
         Some(self)
     }

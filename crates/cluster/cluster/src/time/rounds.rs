@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::clock::Clock;
 use crate::base::{FaultInjection, fault};
-pub(crate) use length::Capacity;
+pub(crate) use length::Usage;
 use length::{PERIOD, RoundLength};
 
 /// The longest time from one round to the next.
@@ -78,7 +78,7 @@ impl Timing {
 
 pub(crate) struct Rounds {
     clock: Arc<dyn Clock>,
-    capacity: Box<dyn Fn() -> Capacity + Send + Sync>,
+    usage: Box<dyn Fn() -> Usage + Send + Sync>,
     load: Mutex<Load>,
     /// Whether this node may delay proposals that a client waits for.
     are_allowed: bool,
@@ -111,7 +111,7 @@ impl Load {
 impl Rounds {
     pub(crate) fn new(
         clock: Arc<dyn Clock>,
-        capacity: impl Fn() -> Capacity + Send + Sync + 'static,
+        usage: impl Fn() -> Usage + Send + Sync + 'static,
         are_allowed: bool,
         faults: FaultInjection,
     ) -> Self {
@@ -125,7 +125,7 @@ impl Rounds {
         });
         Self {
             clock,
-            capacity: Box::new(capacity),
+            usage: Box::new(usage),
             load,
             are_allowed,
             faults,
@@ -141,7 +141,7 @@ impl Rounds {
             load.period_began = now;
             load.wall = Duration::from_millis(self.clock.wall_ms());
             if self.are_allowed {
-                load.own.end_period(elapsed, (self.capacity)());
+                load.own.end_period(elapsed, (self.usage)());
             }
         }
         if now >= load.asked_until {

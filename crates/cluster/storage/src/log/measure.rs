@@ -9,6 +9,7 @@ pub(super) struct Measure {
     entries: Counter,
     bytes: Counter,
     syncs: Histogram,
+    pub(super) entry_count: AtomicU64,
     usual_sync_us: AtomicU64,
 }
 
@@ -30,12 +31,14 @@ impl Measure {
             entries: counter!("flotilla_storage_log_entries_total"),
             bytes: counter!("flotilla_storage_log_bytes_total"),
             syncs: histogram!("flotilla_storage_sync_duration_seconds"),
+            entry_count: AtomicU64::new(0),
             usual_sync_us: AtomicU64::new(0),
         }
     }
 
     pub(super) fn appended(&self, entries: usize) {
         self.entries.increment(entries as u64);
+        self.entry_count.fetch_add(entries as u64, Ordering::Relaxed);
     }
 
     pub(super) fn wrote(&self, bytes: usize, synced_since: Option<Instant>) {
