@@ -49,8 +49,7 @@ pub(crate) struct Options {
     /// Sizes of the clusters for --habits and --commands, separated by commas [default: 3,6 for
     /// --habits without --curve, otherwise 3]
     #[arg(long, value_delimiter = ',', default_values_t = [3_usize, 6], hide_default_value = true)]
-    #[arg(default_value_if("commands", ArgPredicate::IsPresent, "3"))]
-    #[arg(default_value_if("curve", ArgPredicate::IsPresent, "3"))]
+    #[arg(default_value_ifs(["commands", "curve"].map(|flag| (flag, ArgPredicate::IsPresent, "3"))))]
     nodes: Vec<usize>,
     /// Size of the fleet [default: 3000 for --habits, 1000 with --curve, 200 for --commands]
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
