@@ -22,7 +22,8 @@ pub(crate) fn sound(seed: u64, of_test: u64) -> Options {
 /// must accept some.
 pub(crate) async fn accepted_everywhere(node: usize, writer: &str) -> Result<()> {
     let (mut client, _) = connect(node, ConnectOptions::v5(writer)).await?;
-    for number in 0..24 {
+    // The topics 0 and 1 belong to the load, which checks their last values.
+    for number in 2..26 {
         let message = Message::new(&format!("state/{number}"), "is").qos(1).retain();
         let reason = client.publish(message).await?;
         ensure!((reason as u8) < 0x80, "{reason:?}");
