@@ -25,7 +25,7 @@ pub const ROUND_MAX: Duration = Duration::from_millis(16);
 /// Commands that nobody waits for are proposed at this interval, unless an entry takes them along
 /// earlier.
 pub const LONG_ROUND: Duration = ROUND_MAX.saturating_mul(12);
-/// A round has this many steps, in which the following times are given.
+/// The number of equal steps in a round. The next three constants are numbers of steps.
 const STEPS: u32 = 16;
 /// A leader gathers the entries that arrive this close to the beginning of a round.
 const GATHER: u32 = 3;
@@ -217,7 +217,7 @@ impl Rounds {
     /// now.
     pub(crate) fn gathers_until(&self) -> Option<Instant> {
         let (load, now) = self.load();
-        // Without rounds, only the entries of a long round may wait.
+        // A node without rounds still gathers the entries that are due at each `LONG_ROUND`.
         let length = load.length().unwrap_or(ROUND_MAX);
         let step = length / STEPS;
         let left_of = |begin: u32, steps: u32| {

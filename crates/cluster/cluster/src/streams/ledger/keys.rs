@@ -197,7 +197,7 @@ impl KeyedMessages {
 
     /// Withdraws all offers, because keys may belong to other members now.
     pub(super) fn offer_all_again<'a>(&mut self, members: impl Iterator<Item = &'a mut Member>) {
-        // Without waiting messages, all offers are stale anyway.
+        // Skip the members if no message waits: their offers are stale then anyway.
         for member in members.take_while(|_| !self.waiting.is_empty()) {
             member.keys.offers.clear();
         }

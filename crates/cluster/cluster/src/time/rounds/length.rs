@@ -18,7 +18,8 @@ pub(super) const PERIOD: Duration = Duration::from_millis(250);
 const ROUND_MIN: Duration = Duration::from_millis(2);
 /// The cost of an entry is that of about the last two seconds, so that a checkpoint changes little.
 const COST_HALF_LIFE: Duration = Duration::from_secs(2);
-/// More CPU time for each entry comes from other work, such as handshakes, which rounds do not save.
+/// The most CPU time that is charged to an entry. The rest comes from other work, such as
+/// handshakes, which rounds do not save.
 const ENTRY_CPU_MAX: Duration = Duration::from_millis(2);
 /// A round takes up to two syncs. With the time of four, the disk is idle for half of it.
 const SYNCS_PER_ROUND: u32 = 4;
@@ -43,7 +44,7 @@ pub(super) struct RoundLength {
     pub(super) proposals: u64,
     /// The usage at the end of the last period.
     usage: Usage,
-    /// Moving averages for a second.
+    /// Moving averages of the proposals, entries and CPU seconds in each second.
     proposal_rate: f64,
     entry_rate: f64,
     busy_cores: f64,
