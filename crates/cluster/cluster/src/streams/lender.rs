@@ -233,8 +233,8 @@ impl Lender {
         let is_idle = |last: &LastRequest| last.may_rest && last.reply.is_some();
         let is_over = start.elapsed() >= REST_MAX || *self.streams.disturbed_at.borrow() >= start;
         // A deleted partition does not rest, since its members drop their requests without leaving.
-        let is_empty = self.read(|partition| partition.facts().backlog == 0);
-        if is_over || !is_empty || !self.last_requests.values().all(is_idle) {
+        let is_empty = || self.read(|partition| partition.facts().backlog == 0);
+        if is_over || !self.last_requests.values().all(is_idle) || !is_empty() {
             return None;
         }
         self.unreported_clients.clear();
