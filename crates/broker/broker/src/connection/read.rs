@@ -273,7 +273,7 @@ mod tests {
     use std::time::Duration;
 
     use mqtt_codec::{Acknowledgement, Disconnect, PacketId, ProtocolVersion, ReasonCode};
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
@@ -311,6 +311,25 @@ mod tests {
         assert!(matches!(end, Poll::Ready(End::Left(_))), "{end:?}");
     }
 
+    /// Sends packets, and runs the connection until the client has its first `N` bytes.
+    async fn exchange<const N: usize>(
+        connection: &mut Connection<DuplexStream>,
+        client: &mut DuplexStream,
+        packets: &[Packet],
+    ) -> [u8; N] {
+        for packet in packets {
+            let bytes = encoded(packet, ProtocolVersion::V3_1_1);
+            client.write_all(&bytes).await.unwrap();
+        }
+        let mut answers = [0; N];
+        let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));
+        tokio::select! {
+            end = std::future::poll_fn(|cx| connection.poll(cx)) => panic!("{end:?}"),
+            read = reading => read.unwrap().unwrap(),
+        };
+        answers
+    }
+
     #[tokio::test]
     async fn pings_are_answered_while_other_packets_wait_for_the_cluster() {
         let (_files, node) = node().await;
@@ -318,16 +337,8 @@ mod tests {
         connection.operation.start(std::future::pending());
         let ack = Acknowledgement::new(PacketId::new(1).unwrap(), ReasonCode::Success);
         let disconnect = Packet::Disconnect(Disconnect::default());
-        for packet in [Packet::PingReq, Packet::PubAck(ack), Packet::PingReq, disconnect] {
-            let bytes = encoded(&packet, ProtocolVersion::V3_1_1);
-            client.write_all(&bytes).await.unwrap();
-        }
-        let mut answers = [0; 8];
-        let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));
-        tokio::select! {
-            end = std::future::poll_fn(|cx| connection.poll(cx)) => panic!("{end:?}"),
-            read = reading => read.unwrap().unwrap(),
-        };
+        let packets = [Packet::PingReq, Packet::PubAck(ack), Packet::PingReq, disconnect];
+        let answers: [u8; 8] = exchange(&mut connection, &mut client, &packets).await;
         assert_eq!(answers[4..], [0xD0, 0, 0xD0, 0], "two follow the CONNACK");
     }
 
@@ -341,16 +352,8 @@ mod tests {
         let id = |number| PacketId::new(number).unwrap();
         connection.act(Action::Release(id(1))).unwrap();
         let next = Acknowledgement::new(id(2), ReasonCode::Success);
-        for packet in [Packet::PubRel(next), Packet::PingReq] {
-            let bytes = encoded(&packet, ProtocolVersion::V3_1_1);
-            client.write_all(&bytes).await.unwrap();
-        }
-        let mut answers = [0; 6];
-        let reading = tokio::time::timeout(Duration::from_secs(30), client.read_exact(&mut answers));
-        tokio::select! {
-            end = std::future::poll_fn(|cx| connection.poll(cx)) => panic!("{end:?}"),
-            read = reading => read.unwrap().unwrap(),
-        };
+        let packets = [Packet::PubRel(next), Packet::PingReq];
+        let answers: [u8; 6] = exchange(&mut connection, &mut client, &packets).await;
         assert_eq!(answers[4..], [0xD0, 0], "the PINGRESP follows the CONNACK");
 
         let cx = &mut Context::from_waker(Waker::noop());
