@@ -67,6 +67,8 @@ pub(crate) struct Inbound {
     unreleased: BTreeMap<PacketId, Unreleased>,
     unreleased_bytes: usize,
     earlier: Option<Box<EarlierIds>>,
+    /// Whether this connection has sent a PUBREC with an error.
+    pub(crate) has_refused_qos_2: bool,
 }
 
 /// Packet ids of QoS 2 messages from earlier connections. The client may have forgotten them, and
@@ -252,6 +254,7 @@ impl Inbound {
 
     /// Records that a PUBREC was sent. Returns the number of copies that need one too. [MQTT-4.3.3-10]
     fn note_pubrec(&mut self, packet_id: PacketId, reason_code: ReasonCode) -> u32 {
+        self.has_refused_qos_2 |= reason_code.is_error();
         let Some(unreleased) = self.unreleased.get_mut(&packet_id) else {
             return 0;
         };

@@ -406,9 +406,16 @@ impl Session {
         if self.inbound.is_unreleased(packet_id) {
             return Ok(Some(Action::Release(packet_id)));
         }
-        let unknown = Acknowledgement::new(packet_id, ReasonCode::PacketIdentifierNotFound);
+        // A resumed client repeats a PUBREL whose PUBCOMP was lost, and may take 0x92 for a failed
+        // publish. Paho for Python, however, also sends a PUBREL for a refused message.
+        let reason_code = if self.is_resumed && !self.inbound.has_refused_qos_2 {
+            ReasonCode::Success
+        } else {
+            ReasonCode::PacketIdentifierNotFound
+        };
+        let pubcomp = Acknowledgement::new(packet_id, reason_code);
         self.reason_strings()
-            .write_acknowledgement(unknown, out, Packet::PubComp);
+            .write_acknowledgement(pubcomp, out, Packet::PubComp);
         Ok(None)
     }
 

@@ -172,6 +172,23 @@ fn a_pubrel_for_an_unknown_packet_id_is_answered_with_0x92() {
 }
 
 #[test]
+fn a_resumed_session_completes_a_repeated_pubrel_but_not_that_of_a_refused_message() {
+    let mut server = persistent(|_| {});
+    server.take(Packet::PubRel(ack(id(9)))).unwrap();
+    assert_eq!(server.sent(), [Packet::PubComp(ack(id(9)))]);
+
+    server.take(publish(QoS::ExactlyOnce, Some(10))).unwrap();
+    server
+        .session
+        .publish_done(id(10), ReasonCode::QuotaExceeded, &mut server.out);
+    server.take(Packet::PubRel(ack(id(10)))).unwrap();
+    let Some(Packet::PubComp(answer)) = server.sent().pop() else {
+        panic!("a PUBCOMP was expected")
+    };
+    assert_eq!(answer.reason_code, ReasonCode::PacketIdentifierNotFound);
+}
+
+#[test]
 fn pubrel_waits_until_the_pubrec_is_stored() {
     let mut server = Server::new(|_| {}, None);
     assert_eq!(server.deliver(QoS::ExactlyOnce), DeliveryOutcome::Sent);
