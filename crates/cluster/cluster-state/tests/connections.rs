@@ -655,8 +655,10 @@ fn discarded_will_is_never_published() {
         if is_waiting {
             shard.lose_connection("c", connected.epoch);
         }
-        let client = "c".to_owned();
-        shard.apply(Command::DiscardWill(DiscardWill { client }));
+        for had_will in [true, false] {
+            let answer = shard.apply(Command::DiscardWill(DiscardWill { client: "c".into() }));
+            assert!(matches!(answer, Response::Done(done) if done.existed == [had_will]));
+        }
         shard.restart();
         shard.lose_connection("c", connected.epoch);
         shard.tick_after_s(10);

@@ -379,8 +379,7 @@ impl ShardState {
 
     pub(super) fn discard_will(&mut self, client: &str) -> Outcome {
         let id = self.sessions.find(client).ok_or(Reason::NoSession)?;
-        self.take_will(id);
-        Ok(answer::done())
+        Ok(answer::existed(vec![self.take_will(id).is_some()]))
     }
 
     pub(super) fn node_down(

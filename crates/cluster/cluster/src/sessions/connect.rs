@@ -27,15 +27,16 @@ impl Sessions {
         RELEASED_PER_BATCH * (1 + parts_before / PARTS_PER_SIZE_STEP)
     }
 
-    /// Deletes a session's will.
+    /// Deletes a session's will. Returns whether it had one.
     ///
     /// # Errors
     /// The shard has no leader with a quorum, or this node is stopping.
-    pub async fn discard_will(&self, client: &str) -> Result<(), ProposeError> {
+    pub async fn discard_will(&self, client: &str) -> Result<bool, ProposeError> {
         let shard = self.shards.shard_of_client(client);
         let client = client.to_owned();
         let discard = command(Command::DiscardWill(DiscardWill { client }));
-        self.shards.request(shard, discard).await.map(drop)
+        let answer = self.shards.request(shard, discard).await?;
+        Ok(matches!(answer.response, Some(Response::Done(done)) if done.existed != [false]))
     }
 
     /// Acquires a client id for a connection.

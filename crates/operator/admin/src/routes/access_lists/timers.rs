@@ -86,13 +86,14 @@ pub(super) async fn check_one_tenant(operator: &Operator, user: &str) -> Result<
 
 /// Cancels a user's timers, and discards its wills that would set one. Returns the number of both.
 pub(super) async fn cancel_of_user(operator: &Operator, user: &str) -> Result<usize, AdminError> {
-    let clients = with_delayed_wills(operator, user).await?;
-    for client in &clients {
-        let discarded = operator.cluster().sessions().discard_will(client).await;
-        discarded.map_err(AdminError::unavailable)?;
+    let mut wills = 0;
+    for client in with_delayed_wills(operator, user).await? {
+        // A will that was published meanwhile counts as a timer.
+        let discarded = operator.cluster().sessions().discard_will(&client).await;
+        wills += usize::from(discarded.map_err(AdminError::unavailable)?);
     }
     let cancelled = operator.cancel_all_timers(of_user(user)).await;
-    Ok(clients.len() + cancelled.map_err(AdminError::Unavailable)?)
+    Ok(wills + cancelled.map_err(AdminError::Unavailable)?)
 }
 
 /// A warning if a removed user has timers, or if that is unknown although timers are in use.
