@@ -333,7 +333,7 @@ pub(super) fn await_readiness(ctl: &Ctl<'_>, within: Option<Duration>) -> anyhow
             return Err(error.context("nothing was restored: the node did not become ready"));
         }
         if !std::mem::replace(&mut is_reported, true) {
-            eprintln!("waiting for the node: {error:#}");
+            eprintln!("the restore waits until the node is ready. So far, {error:#}");
         }
         std::thread::sleep(POLL_INTERVAL);
     }
