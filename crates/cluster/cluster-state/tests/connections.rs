@@ -655,9 +655,11 @@ fn discarded_will_is_never_published() {
         if is_waiting {
             shard.lose_connection("c", connected.epoch);
         }
-        for had_will in [true, false] {
+        // Only protocol 10 says that the will is missing, because such an answer is stored.
+        for (protocol, existed) in [(10, vec![]), (0, vec![]), (10, vec![false])] {
+            shard.protocol = protocol;
             let answer = shard.apply(Command::DiscardWill(DiscardWill { client: "c".into() }));
-            assert!(matches!(answer, Response::Done(done) if done.existed == [had_will]));
+            assert!(matches!(answer, Response::Done(done) if done.existed == existed));
         }
         shard.restart();
         shard.lose_connection("c", connected.epoch);

@@ -25,7 +25,7 @@ use super::outbox::OutboxBody;
 use super::presence::{Departure, arrival};
 use super::session::{NEVER_S, QueueLimits, SessionId, StoredSession};
 use super::{ApplyContext, Effect, EndReason, Outcome, ShardState, answer, record};
-use crate::protocol::REUSED_NAMES;
+use crate::protocol::{MISSING_WILLS, REUSED_NAMES};
 
 /// Stamps a will with its connection's epoch, which orders it after that connection's messages. The
 /// proposer cannot know the epoch yet, and asks for this by setting `qos_switches`.
@@ -177,7 +177,7 @@ impl ShardState {
         if let Some(reason) = self.reason_to_end(context, command, id) {
             self.end_in_parts(context, id, reason, command.release_max, effects)?;
             // A will that is still there was in its grace, and its client is back.
-            let _ = self.discard_will(&command.client);
+            let _ = self.discard_will(context, &command.client);
             return Ok(None);
         }
         if command.records_takeover {
@@ -377,9 +377,13 @@ impl ShardState {
         }
     }
 
-    pub(super) fn discard_will(&mut self, client: &str) -> Outcome {
+    pub(super) fn discard_will(&mut self, context: &ApplyContext, client: &str) -> Outcome {
         let id = self.sessions.find(client).ok_or(Reason::NoSession)?;
-        Ok(answer::existed(vec![self.take_will(id).is_some()]))
+        let had_will = self.take_will(id).is_some();
+        if had_will || context.protocol < MISSING_WILLS {
+            return Ok(answer::done());
+        }
+        Ok(answer::existed(vec![false]))
     }
 
     pub(super) fn node_down(

@@ -330,7 +330,7 @@ impl ShardState {
             Command::CancelDeliveries(cancel) => Ok(self.cancel_deliveries(context, &cancel, effects)),
             Command::Tick(tick) => Ok(self.tick(context, &tick, effects)),
             Command::EndSession(end) => self.end_session(context, &end, effects),
-            Command::DiscardWill(discard) => self.discard_will(&discard.client),
+            Command::DiscardWill(discard) => self.discard_will(context, &discard.client),
             Command::NodeDown(down) => Ok(self.node_down(context, &down, effects)),
             Command::Announce(announce) => self.announce(&announce),
             Command::Unannounce(unannounce) => Ok(self.unannounce(context, unannounce)),

@@ -27,7 +27,8 @@ impl Sessions {
         RELEASED_PER_BATCH * (1 + parts_before / PARTS_PER_SIZE_STEP)
     }
 
-    /// Deletes a session's will. Returns whether it had one.
+    /// Deletes a session's will. Returns whether it had one. Before protocol 10, any stored session
+    /// counts as having one.
     ///
     /// # Errors
     /// The shard has no leader with a quorum, or this node is stopping.
@@ -36,7 +37,7 @@ impl Sessions {
         let client = client.to_owned();
         let discard = command(Command::DiscardWill(DiscardWill { client }));
         let answer = self.shards.request(shard, discard).await?;
-        Ok(matches!(answer.response, Some(Response::Done(done)) if done.existed != [false]))
+        Ok(matches!(answer.response, Some(Response::Done(done)) if done.existed.is_empty()))
     }
 
     /// Acquires a client id for a connection.
