@@ -12,11 +12,8 @@ pub fn is_disallowed(character: char) -> bool {
 /// Whether a text has a control character or a non-character.
 #[inline]
 pub fn has_disallowed(text: &str) -> bool {
-    // Most texts are printable ASCII. Without an early exit, that test is vectorized.
-    let is_printable = text
-        .bytes()
-        .fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
-    !is_printable && text.chars().any(is_disallowed)
+    // Most texts are printable ASCII, which is quicker to test.
+    mqtt_topic::has_byte(text, |byte| !(b' '..=b'~').contains(&byte)) && text.chars().any(is_disallowed)
 }
 
 /// Replaces each disallowed character by its bytes in UTF-8, as in a URL: `%0D`. The result is cut

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytestring::ByteString;
 
-use crate::TopicError;
+use crate::{TopicError, has_byte};
 
 /// A valid topic name of 1 to 65,535 bytes, without wildcards.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -23,12 +23,7 @@ impl TopicName {
         if name.len() > 65_535 {
             return Err(TopicError::TooLong);
         }
-        // No early exit: the compiler can then compare many bytes at once.
-        let suspicious = name
-            .as_bytes()
-            .iter()
-            .fold(false, |found, byte| found | matches!(byte, b'+' | b'#' | 0));
-        if suspicious {
+        if has_byte(&name, |byte| (byte == b'+') | (byte == b'#') | (byte == 0)) {
             return Err(first_fault(&name));
         }
         Ok(Self(name))
