@@ -56,7 +56,11 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
         expect_queued(release.sandbox, release.mqtt_address()?)?;
         expect_restore_only_on_request(release, &restore)?;
 
-        release.shell(&format!("{CTL} clients disconnect absent --end-session"))?;
+        release.shell(&delete)?;
+        release.shell(&format!(
+            "{UPGRADE} --install --set config.cluster.await_restore=true"
+        ))?;
+        release.wait_for_members(3)?;
         release.shell(&restore_own_file)?;
         expect_queued(release.sandbox, release.mqtt_address()?)
     })
