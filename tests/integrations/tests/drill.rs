@@ -28,6 +28,7 @@ const DELIVERED: &str = "The same, but delivered before the disaster";
 const EXPIRED: &str = "The same, but expired by the time of the restore";
 const LATE: &str = "A command that was queued after the backup";
 const RECEIPT: &str = "The receipt `delivered` or `dropped` of a restored command";
+const WAITING: &str = "The receipt `waiting` of a command whose device was away at the backup";
 const TIMER: &str = "A timer that is due after the restore";
 const OVERDUE: &str = "A timer that was due during the outage";
 const JOB: &str = "A job that waited for a worker group";
@@ -84,10 +85,14 @@ impl Seen {
     async fn take_next(&self, client: &mut Client) -> Result<()> {
         let (topic, payload, _) = next_message(client).await?;
         match topic.strip_prefix("$SYS/receipts/") {
-            Some(rest) => self.add(format!(
-                "{RECEIPT}:{}",
-                rest.rsplit('/').next().unwrap_or_default()
-            )),
+            Some(rest) => {
+                let row = if rest.starts_with("waiting/") {
+                    WAITING
+                } else {
+                    RECEIPT
+                };
+                self.add(format!("{row}:{}", rest.rsplit('/').next().unwrap_or_default()));
+            }
             None => self.add(payload),
         }
         Ok(())
@@ -151,8 +156,14 @@ impl Drill {
     /// Creates the sessions, and their messages from before the backup.
     async fn fill(&self, old: &Cluster) -> Result<()> {
         let address = old.mqtt_addr(0);
-        let receipts = ["$SYS/receipts/delivered/#", "$SYS/receipts/dropped/#"];
-        let back_end = ["orders/#", "status/#", "alarms/#", receipts[0], receipts[1]];
+        let back_end = [
+            "orders/#",
+            "status/#",
+            "alarms/#",
+            "$SYS/receipts/delivered/#",
+            "$SYS/receipts/dropped/#",
+            "$SYS/receipts/waiting/tracked/away/#",
+        ];
         for (id, filters) in [
             ("back-end", &back_end[..]),
             ("worker", &["$share/g/jobs/#"]),
@@ -167,6 +178,11 @@ impl Drill {
                 .await?
                 .disconnect()
                 .await?;
+            let (id, filter) = (format!("away-{number}"), format!("tracked/away/{number}"));
+            create_session(address, &id, &[&filter])
+                .await?
+                .disconnect()
+                .await?;
         }
         let mut reader = create_session(address, "reader", &["$stream/log"]).await?;
         publish(address, "early", messages(READ, "log")).await?;
@@ -175,6 +191,7 @@ impl Drill {
         }
         reader.disconnect().await?;
         for (row, topic) in [
+            (WAITING, "tracked/away"),
             (QUEUED, "commands"),
             (DELIVERED, "awake"),
             (JOB, "jobs"),
@@ -319,7 +336,8 @@ async fn drill(open: &str, column: usize) -> Result<()> {
         .map(|cells| (cells[1], cells[column].to_owned()))
         .collect();
     let rows = [
-        QUEUED, DELIVERED, EXPIRED, LATE, RECEIPT, TIMER, OVERDUE, JOB, READ, UNREAD, HOOK, ORDER, GONE, BACK,
+        QUEUED, DELIVERED, EXPIRED, LATE, RECEIPT, WAITING, TIMER, OVERDUE, JOB, READ, UNREAD, HOOK, ORDER,
+        GONE, BACK,
     ];
     assert_eq!(BTreeMap::from(rows.map(|row| (row, drill.seen.word(row)))), table);
     Ok(())
