@@ -61,11 +61,14 @@ impl Site {
         })
     }
 
-    /// A new device subscribes, sets a state, reports, and never returns.
+    /// A new device subscribes, sets a state, reports, and never returns. It asks to keep its session
+    /// for a week: one without an expiry would stay for as long as there is room.
     async fn report(&mut self) -> Result<()> {
         self.reports += 1;
         let number = self.reports;
-        let options = ConnectOptions::v311(format!("device-{number}")).resume();
+        let options = ConnectOptions::v5(format!("device-{number}"))
+            .resume()
+            .session_expiry(7 * DAY_S as u32);
         let mut device = self.machines.connect(number % 3, options).await?;
         device.subscribe(&format!("commands/{number}/#"), 1).await?;
         device
