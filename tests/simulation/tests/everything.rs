@@ -547,7 +547,7 @@ fn a_removal_that_returns_before_all_nodes_know_it_is_caught() {
     catches(
         "has passed after the removal",
         owners,
-        &[Suffer(CutOff); 3],
+        &[Suffer(SlowLinks); 2],
         |options| options.faults.skips_access_barrier = true,
     );
 }
