@@ -35,6 +35,8 @@ const SMALL_BACKLOGS_DIVISOR: u64 = 16;
 const LAPSED_REFUSAL_MS: u64 = 1;
 /// A stream counts as being at its limit if it lacks at most the limit divided by this, or a block.
 const AT_LIMIT_DIVISOR: u64 = 8;
+/// A trim drops whole blocks. Messages are joined until they reach `Block::BYTES`, and so exceed it.
+const JOINED_BYTES_MAX: u64 = 2 * Block::BYTES;
 
 /// The facts of partitions, as their leaders report them.
 type LedPartitions<'a> = BTreeMap<PartitionId, &'a PartitionFacts>;
@@ -129,7 +131,7 @@ impl Sizes<'_> {
     /// The ids of the streams that further messages do not enlarge, because they are at a limit and
     /// drop their oldest messages there. That has to hold for each of a stream's partitions.
     pub(super) fn rotating(&self) -> Vec<u64> {
-        let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(Block::BYTES));
+        let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(JOINED_BYTES_MAX));
         let mut full = self.above_own_limit(&self.led(), &|facts| facts.bytes, nearly);
         full.retain(|stream| !self.refuses_when_full(stream.id, SizeLimit::Stream));
         for node in self.measured_nodes() {
@@ -476,6 +478,16 @@ mod tests {
         assert_eq!(rotating(7 * MIB, false), [0_u64; 0]);
         assert_eq!(rotating(7 * MIB + 2, false), [1, 2]);
         assert_eq!(rotating(9 * MIB, true), [1]);
+    }
+
+    #[test]
+    fn a_small_stream_still_rotates_after_it_has_dropped_its_largest_block() {
+        let streams = [stream(1, "log", MIB)];
+        let largest_block = 2 * (Block::BYTES - 1);
+        let left = (MIB + 1 - largest_block).div_ceil(2);
+        let partitions = [(1, 0), (1, 1)].map(|id| (id, TrimClass::Unfinished, left));
+        let nodes = [node(100 * MIB, &partitions)];
+        assert_eq!(sizes(&streams, &nodes, false).rotating(), [1]);
     }
 
     #[test]
