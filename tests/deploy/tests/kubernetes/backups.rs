@@ -60,8 +60,9 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
         release.shell(&format!(
             "{UPGRADE} --install --set config.cluster.await_restore=true"
         ))?;
-        release.wait_for_members(3)?;
+        release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
         release.shell(&restore_own_file)?;
+        release.wait_for_members(3)?;
         expect_queued(release.sandbox, release.mqtt_address()?)
     })
 }
