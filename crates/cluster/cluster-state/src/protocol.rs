@@ -34,7 +34,7 @@ pub const STORED_CLAIMS: u32 = 10;
 pub const INDEXED_TIMERS: u32 = 10;
 /// An operator's change can depend on the tag of its object.
 pub const CONDITIONS: u32 = 10;
-/// The answer to `DiscardWill` says so if the session has no will.
+/// The answer to `DiscardWill` reports a session that has no will.
 pub const MISSING_WILLS: u32 = 10;
 
 /// The earliest version with which this program serves clients and talks to peers: that of the last

@@ -655,7 +655,7 @@ fn discarded_will_is_never_published() {
         if is_waiting {
             shard.lose_connection("c", connected.epoch);
         }
-        // Only protocol 10 says that the will is missing, because such an answer is stored.
+        // A shard stores the answer "no will", so entries from before protocol 10 must not get it.
         for (protocol, existed) in [(10, vec![]), (0, vec![]), (10, vec![false])] {
             shard.protocol = protocol;
             let answer = shard.apply(Command::DiscardWill(DiscardWill { client: "c".into() }));

@@ -1,6 +1,7 @@
 //! Searches short texts, such as the topic of every message, for a kind of byte.
 
-/// Whether a byte of a text passes a test, which should have no branches.
+/// Whether any byte of a text passes `test`. This is fast only if `test` has no branches: combine
+/// its conditions with `|`, not with `||` or `matches!`.
 #[inline]
 pub fn has_byte(text: &str, test: impl Fn(u8) -> bool) -> bool {
     in_blocks::<16>(text.as_bytes(), &test)

@@ -61,8 +61,8 @@ impl Site {
         })
     }
 
-    /// A new device subscribes, sets a state, reports, and never returns. It asks to keep its session
-    /// for a week: one without an expiry would stay for as long as there is room.
+    /// A new device subscribes, sets a state, reports, and never returns. Its session expires after
+    /// a week. A session without an expiry would stay for as long as the cluster has room.
     async fn report(&mut self) -> Result<()> {
         self.reports += 1;
         let number = self.reports;

@@ -35,7 +35,8 @@ const SMALL_BACKLOGS_DIVISOR: u64 = 16;
 const LAPSED_REFUSAL_MS: u64 = 1;
 /// A stream counts as being at its limit if it lacks at most the limit divided by this, or a block.
 const AT_LIMIT_DIVISOR: u64 = 8;
-/// A trim drops whole blocks. Messages are joined until they reach `Block::BYTES`, and so exceed it.
+/// The largest size of a block of joined messages: the last one may almost double `Block::BYTES`.
+/// A trim drops whole blocks, so it can leave a stream this far below its limit.
 const JOINED_BYTES_MAX: u64 = 2 * Block::BYTES;
 
 /// The facts of partitions, as their leaders report them.
