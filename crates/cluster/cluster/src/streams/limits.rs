@@ -133,11 +133,13 @@ impl Sizes<'_> {
     /// drop their oldest messages there. That has to hold for each of a stream's partitions.
     pub(super) fn rotating(&self) -> Vec<u64> {
         let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(JOINED_BYTES_MAX));
-        let mut full = self.above_own_limit(&self.led(), &|facts| facts.bytes, nearly);
+        // A large message is a block of its own.
+        let with_next = |facts: &PartitionFacts| facts.bytes + facts.bytes_of(1);
+        let mut full = self.above_own_limit(&self.led(), &with_next, nearly);
         full.retain(|stream| !self.refuses_when_full(stream.id, SizeLimit::Stream));
         for node in self.measured_nodes() {
             let budget = node.shrunk_bytes_max.unwrap_or(node.bytes_max);
-            let mut on_node = self.divide(node.partitions.iter(), &|facts| facts.bytes, nearly(budget));
+            let mut on_node = self.divide(node.partitions.iter(), &with_next, nearly(budget));
             on_node.retain(|stream| node.shrunk_bytes_max.is_none() || !self.streams[&stream.id].is_group());
             on_node.retain(|stream| !self.refuses_when_full(stream.id, SizeLimit::Disk));
             full.extend(on_node);
@@ -411,6 +413,16 @@ mod tests {
         }
     }
 
+    /// A node whose partitions hold messages of this size.
+    fn node_with(message_bytes: u64, bytes_max: u64, partitions: &[(PartitionId, u64)]) -> NodeStreams {
+        let unfinished = |&(id, bytes)| (id, TrimClass::Unfinished, bytes);
+        let mut node = node(bytes_max, &Vec::from_iter(partitions.iter().map(unfinished)));
+        for facts in &mut node.partitions {
+            facts.messages = facts.bytes / message_bytes;
+        }
+        node
+    }
+
     fn sizes<'a>(streams: &'a [Stream], nodes: &'a [NodeStreams], refuses: bool) -> Sizes<'a> {
         Sizes {
             streams: streams.iter().map(|stream| (stream.id, stream)).collect(),
@@ -470,14 +482,11 @@ mod tests {
         let streams = [stream(1, "log", 8 * MIB), stream(2, "$share/g/#", 8 * MIB)];
         let rotating = |bytes, refuses| {
             let ids = [(1, 0), (1, 1), (2, 0), (2, 1)];
-            let nodes = [node(
-                100 * MIB,
-                &ids.map(|id| (id, TrimClass::Unfinished, bytes / 2)),
-            )];
+            let nodes = [node_with(1, 100 * MIB, &ids.map(|id| (id, bytes / 2)))];
             sizes(&streams, &nodes, refuses).rotating()
         };
-        assert_eq!(rotating(7 * MIB, false), [0_u64; 0]);
-        assert_eq!(rotating(7 * MIB + 2, false), [1, 2]);
+        assert_eq!(rotating(7 * MIB - 2, false), [0_u64; 0]);
+        assert_eq!(rotating(7 * MIB, false), [1, 2]);
         assert_eq!(rotating(9 * MIB, true), [1]);
     }
 
@@ -486,22 +495,29 @@ mod tests {
         let streams = [stream(1, "log", MIB)];
         let largest_block = 2 * (Block::BYTES - 1);
         let left = (MIB + 1 - largest_block).div_ceil(2);
-        let partitions = [(1, 0), (1, 1)].map(|id| (id, TrimClass::Unfinished, left));
-        let nodes = [node(100 * MIB, &partitions)];
+        let nodes = [node_with(1, 100 * MIB, &[((1, 0), left), ((1, 1), left)])];
         assert_eq!(sizes(&streams, &nodes, false).rotating(), [1]);
+    }
+
+    #[test]
+    fn a_stream_still_rotates_after_it_has_dropped_a_large_message() {
+        for (own_limit, budget) in [(11 * MIB, 100 * MIB), (0, 11 * MIB)] {
+            let streams = [stream(1, "log", own_limit)];
+            let rotating = |message_bytes| {
+                let partitions = [((1, 0), 4 * MIB), ((1, 1), 4 * MIB)];
+                sizes(&streams, &[node_with(message_bytes, budget, &partitions)], false).rotating()
+            };
+            assert_eq!(rotating(4 * MIB), [1]);
+            assert_eq!(rotating(100), [0_u64; 0]);
+        }
     }
 
     #[test]
     fn a_stream_rotates_at_its_disk_share_only_if_no_partition_has_room() {
         let streams = [stream(1, "large", 0), stream(2, "small", 0)];
         let rotating = |second_budget| {
-            let on = |shard| {
-                [
-                    ((1, shard), TrimClass::Unfinished, 7 * MIB),
-                    ((2, shard), TrimClass::Unfinished, MIB),
-                ]
-            };
-            let nodes = [node(8 * MIB, &on(0)), node(second_budget, &on(1))];
+            let on = |shard| [((1, shard), 7 * MIB), ((2, shard), MIB)];
+            let nodes = [node_with(1, 8 * MIB, &on(0)), node_with(1, second_budget, &on(1))];
             sizes(&streams, &nodes, false).rotating()
         };
         assert_eq!(rotating(9 * MIB), [1]);
