@@ -177,7 +177,9 @@ impl ShardState {
         if let Some(reason) = self.reason_to_end(context, command, id) {
             self.end_in_parts(context, id, reason, command.release_max, effects)?;
             // A will that is still there was in its grace, and its client is back.
-            let _ = self.discard_will(context, &command.client);
+            if let Some(id) = self.sessions.find(&command.client) {
+                self.take_will(id);
+            }
             return Ok(None);
         }
         if command.records_takeover {
