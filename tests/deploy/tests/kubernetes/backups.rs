@@ -60,7 +60,7 @@ fn a_backup_under_load_restores_a_deleted_release() -> Result<()> {
         release.shell(&format!(
             "{UPGRADE} --install --set config.cluster.await_restore=true"
         ))?;
-        release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
+        release.wait_for_pods()?;
         release.shell(&restore_own_file)?;
         release.wait_for_members(3)?;
         expect_queued(release.sandbox, release.mqtt_address()?)

@@ -87,7 +87,7 @@ fn require_tls_and_users(release: &Release<'_>) -> Result<()> {
     release.follow("AWS Network Load Balancer")?;
     release.shell("echo PASSWORD | flotilla passwd users tester")?;
     release.shell(&upgrade)?;
-    release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
+    release.wait_for_pods()?;
 
     let address = release.service_address("flotilla-mqtts", 8883)?;
     let publish = format!(

@@ -66,7 +66,7 @@ fn apply(release: &Release<'_>, pods: usize) -> Result<()> {
 /// Also expects that all hooks succeed, which an apply does not check.
 fn wait_for_rollout(release: &Release<'_>, pods: usize) -> Result<()> {
     release.wait_for_jobs()?;
-    release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
+    release.wait_for_pods()?;
     release.wait_for_members(pods)
 }
 

@@ -144,6 +144,12 @@ impl Release<'_> {
         Ok(())
     }
 
+    /// Waits until all pods have the latest template and are ready.
+    pub(super) fn wait_for_pods(&self) -> Result<()> {
+        self.shell("kubectl -n mqtt rollout status statefulset/flotilla")
+            .map(drop)
+    }
+
     /// Waits until so many pods are ready members, and every shard has three copies.
     pub(super) fn wait_for_members(&self, count: usize) -> Result<()> {
         let ready = format!("--for=jsonpath={{.status.readyReplicas}}={count}");

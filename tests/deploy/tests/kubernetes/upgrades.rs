@@ -48,7 +48,7 @@ fn every_pod_can_start_after_a_refused_or_partial_upgrade() -> Result<()> {
         }
         add_listener_to_the_last_pod(release)?;
         release.shell("helm rollback flotilla 1 -n mqtt")?;
-        release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
+        release.wait_for_pods()?;
         release.shell(&format!(
             "{UPGRADE} --set listeners.mqtts.enabled=false,updatePartition=0"
         ))?;
@@ -86,7 +86,7 @@ fn the_last_release_is_upgraded_and_its_claims_are_used_again() -> Result<()> {
         add_listener_to_the_last_pod(release)?;
         // Two pods still run the old version, so the protocol cannot have been raised.
         release.shell("helm rollback flotilla 3 -n mqtt")?;
-        release.shell("kubectl -n mqtt rollout status statefulset/flotilla")?;
+        release.wait_for_pods()?;
         ensure!(
             release.cluster_secret()? == secret,
             "an upgrade or the rollback has changed the nodes' secret"
