@@ -1,16 +1,22 @@
 //! Bursts of QoS 2 messages from persistent sessions, which pass through their shard's outbox. All
 //! sessions are in the first shard, which two of five nodes lack.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use harness::{Client, ConnectOptions, Message};
 use simulator::{Fault, World, connect_at_last, for_seed, for_seeds_up_to, run, wait_until};
+use tokio::time::Instant;
 
 use crate::common::START;
 use crate::late_wills::{entries, ids, options, slow_disks, subscriber};
 
 const BURST: u64 = 500;
 const GATEWAYS: u64 = 10;
+const ECHOES: usize = 20;
+/// A silent node is down after five seconds. An election may come first.
+const SILENCE_WAIT_MAX: Duration = Duration::from_secs(7);
 
 fn persistent(prefix: &str) -> Result<ConnectOptions> {
     Ok(ConnectOptions::v5(ids(prefix).next().context("an id")?).persistent())
@@ -93,6 +99,68 @@ fn a_retained_burst_arrives_once_and_in_order_although_a_leader_fails() {
         let shard = seed as usize % 2;
         run(&options(seed), async move |world| {
             crash_during_burst(&world, shard).await
+        })
+    });
+}
+
+/// Connects a client that gets its own messages. Of three, one sends plain messages, one retained
+/// ones, and one retained ones with QoS 2.
+async fn bystander(node: usize, number: usize) -> Result<(Client, Message)> {
+    let topic = format!("echo/{number}");
+    let mut client = connect_at_last(node, ConnectOptions::v5(&topic).persistent()).await?;
+    client.subscribe(&topic, 2).await?;
+    let message = Message::new(&topic, "ping");
+    Ok(match number % 3 {
+        0 => (client, message.qos(1)),
+        1 => (client, message.qos(1).retain()),
+        _ => (client, message.qos(2).retain()),
+    })
+}
+
+/// Sends messages one by one, and expects each back within `SILENCE_WAIT_MAX`.
+async fn echo_promptly((mut client, message): (Client, Message)) -> Result<()> {
+    for _ in 0..ECHOES {
+        let sent = Instant::now();
+        let shown = || format!("{message:?}");
+        client.publish(message.clone()).await.with_context(shown)?;
+        client.receive().await.with_context(shown)?;
+        let took = sent.elapsed();
+        ensure!(took < SILENCE_WAIT_MAX, "{} took {took:?}", shown());
+    }
+    Ok(())
+}
+
+async fn cut_during_burst(world: &World, cut: usize) -> Result<()> {
+    world.settled(START).await?;
+    let others: Vec<usize> = world.nodes().filter(|node| *node != cut).collect();
+    let office = subscriber(persistent("office")?, "state/#", 1).await?;
+    office.disconnect().await?;
+    let mut gateway = connect_at_last(others[0], persistent("gateway")?).await?;
+    let nodes = others.iter().cycle().take(3 * others.len()).enumerate();
+    let bystanders = try_join_all(nodes.map(|(number, node)| bystander(*node, number))).await?;
+    slow_disks(world, 20);
+    let before = entries(world);
+    let cutting = async {
+        wait_until("the burst is under way", START, || entries(world) > before + 20).await?;
+        world.fault(Fault::Partition(vec![cut], others.clone()));
+        Ok(())
+    };
+    let echoes = try_join_all(bystanders.into_iter().map(echo_promptly));
+    let burst = async { publish_states(&mut gateway).await.context("the burst") };
+    tokio::try_join!(biased; echoes, burst, cutting)?;
+    world.fault(Fault::Heal);
+    slow_disks(world, 1);
+    world.settled(START).await?;
+    expect_states(&mut connect_at_last(1, persistent("office")?).await?).await
+}
+
+#[test]
+fn a_cut_during_a_burst_delays_others_only_until_the_node_is_down() {
+    let name = "a_cut_during_a_burst_delays_others_only_until_the_node_is_down";
+    for_seeds_up_to(1, name, |seed| {
+        let cut = 1 + seed as usize % 5;
+        run(&options(seed), async move |world| {
+            cut_during_burst(&world, cut).await
         })
     });
 }

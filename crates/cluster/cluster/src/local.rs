@@ -20,7 +20,7 @@ use crate::time::ClusterClock;
 pub(crate) use data_dir::open_data_dir;
 pub(crate) use disk::{Disk, RESERVE_BYTES, checkpoint_margin, kept_free};
 pub(crate) use identity::{NodeIdentity, first_series};
-pub(crate) use leader_call::{KnowsLeader, failed, retry};
+pub(crate) use leader_call::{KnowsLeader, failed, leader_answer, retry};
 pub(crate) use lease::Lease;
 pub(crate) use life::{CatchUp, DataState, LeaseAnswer, LifeAction, LifeEvent, Phase, RenewalStep};
 pub(crate) use lifecycle::Lifecycle;

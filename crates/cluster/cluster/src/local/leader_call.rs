@@ -60,7 +60,7 @@ impl Links {
 ///
 /// # Errors
 /// The refusal, if the node sent one.
-fn leader_answer<T>(
+pub(crate) fn leader_answer<T>(
     group: &impl KnowsLeader,
     asked: NodeId,
     answer: Result<T, PeerError>,

@@ -46,7 +46,7 @@ const REFUSAL_FACTOR: usize = 16;
 /// Maximum size of a proposal. An entry must fit into one message to the other replicas, or it
 /// would block its shard.
 const ENTRY_BYTES_MAX: usize = transport::MESSAGE_BYTES_MAX - (4 << 20);
-/// Maximum number of entries that are proposed but not applied.
+/// Maximum number of entries that are proposed but not applied. A shard keeps the answers of as many.
 const IN_FLIGHT_MAX: usize = 4;
 /// Pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(30);
@@ -118,6 +118,8 @@ struct InFlightEntry {
     joins: Joins,
     made_at: Instant,
     deadline: Deadline,
+    /// The leader has answered, so the entry will not be sent again.
+    is_answered: bool,
     _reserved: Option<Reservation>,
 }
 
@@ -158,6 +160,14 @@ impl Queue {
                 self.flights.iter().map(|flight| flight.bytes).sum::<usize>()
             );
         }
+    }
+
+    /// Whether another entry may be made. It must not make the shard forget an answer that is still
+    /// needed: an entry may wait for a silent leader, while later ones succeed at the next.
+    fn has_room(&self) -> bool {
+        let oldest_open = self.flights.iter().find(|flight| !flight.is_answered);
+        let span = oldest_open.map_or(0, |flight| self.sequence + 1 - flight.entry.number.sequence);
+        self.flights.len().max(span as usize) < IN_FLIGHT_MAX
     }
 
     /// Waits for a change, or until the oldest entry may have expired.
@@ -448,7 +458,7 @@ impl Proposer {
         if queue.failed {
             return self.next_after_failure(target, queue, now);
         }
-        if queue.waiting.is_empty() || queue.flights.len() >= IN_FLIGHT_MAX {
+        if queue.waiting.is_empty() || !queue.has_room() {
             let finished = queue.stopping && queue.waiting.is_empty() && queue.flights.is_empty();
             return if finished { Next::Stop } else { queue.wait() };
         }
@@ -551,9 +561,18 @@ impl Proposer {
             joins,
             made_at: now,
             deadline,
+            is_answered: false,
             _reserved: queue.reserved.take(),
         });
         entry
+    }
+
+    /// Lets later entries pass one that has succeeded, but is not `finished` yet.
+    pub(crate) fn answered(&self, number: EntryNumber) {
+        for flight in &mut self.queue.lock().flights {
+            flight.is_answered |= flight.entry.number == number;
+        }
+        self.changed.notify_one();
     }
 
     /// Records the outcome of an entry. It is sent again unless it succeeded.
@@ -664,4 +683,64 @@ enum Next {
     /// The next entry needs this much memory first.
     Reserve(usize),
     Stop,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Idle;
+
+    impl Target for Idle {
+        async fn send(self: Arc<Self>, _: Arc<Proposer>, _: ProposedEntry) {}
+
+        fn is_link_saturated(&self) -> bool {
+            false
+        }
+
+        fn is_alone(&self) -> bool {
+            false
+        }
+    }
+
+    /// The number of the entry that the proposer sends next, if it sends one.
+    fn next_number(proposer: &Proposer) -> Option<EntryNumber> {
+        match proposer.next(&Idle) {
+            Next::Entry(entry) => Some(entry.number),
+            _ => None,
+        }
+    }
+
+    fn propose(proposer: &Proposer) -> Option<EntryNumber> {
+        proposer.propose(vec![ShardCommand::default()], Box::new(drop));
+        next_number(proposer)
+    }
+
+    /// A proposer whose first entry has no outcome, and whose next three have succeeded.
+    fn with_first_entry_open() -> (Proposer, EntryNumber) {
+        let proposer = Proposer::new(NodeId(1), 1, &Config::default());
+        let first = propose(&proposer).unwrap();
+        for _ in 1..IN_FLIGHT_MAX {
+            proposer.finished(propose(&proposer).unwrap(), Ok(Vec::new()));
+        }
+        (proposer, first)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unanswered_entry_is_sent_again_while_the_shard_still_has_its_answer() {
+        let (proposer, first) = with_first_entry_open();
+        assert_eq!(propose(&proposer), None);
+        proposer.finished(first, Err(()));
+        proposer.retry_now();
+        assert_eq!(next_number(&proposer), Some(first));
+        proposer.finished(first, Ok(Vec::new()));
+        assert_eq!(next_number(&proposer).map(|number| number.sequence), Some(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_entry_that_waits_only_for_the_local_replica_holds_up_no_others() {
+        let (proposer, first) = with_first_entry_open();
+        proposer.answered(first);
+        assert_eq!(propose(&proposer).map(|number| number.sequence), Some(5));
+    }
 }

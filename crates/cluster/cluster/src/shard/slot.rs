@@ -13,14 +13,14 @@ use arc_swap::ArcSwapOption;
 use cluster_proto::{LogIndex, NodeId, Propose, ShardId, call_response, failed::Reason};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use transport::{PeerError, Peers, Reply};
+use transport::{Peers, Reply};
 
 use super::intake::{ARRIVALS_MAX, Arrival};
 use super::machine::Shard;
 use super::outbox::OutboxCursor;
 use crate::base::times::AFTER_FULL_LINE;
 use crate::base::{Ask, FaultInjection, fault};
-use crate::local::{KnowsLeader, LocalNode, failed};
+use crate::local::{KnowsLeader, LocalNode, failed, leader_answer};
 use crate::raft::{ProposedEntry, Proposer, RaftGroup, Target, group_of};
 use crate::time::Rounds;
 
@@ -247,32 +247,21 @@ impl Target for ShardTarget {
         // `ask` has queued the request when it returns, so entries arrive in order.
         let call = peers.ask(leader, propose);
         tokio::spawn(async move {
-            let slot = &self.slot;
-            let result = match call.await {
-                Ok(proposed) => {
-                    if proposed.round_ms > 0 {
-                        self.rounds.join(Duration::from_millis(proposed.round_ms));
-                    }
-                    if number.is_read_back
-                        && let Some(replica) = slot.replica()
-                    {
-                        replica
-                            .wait_applied(LogIndex(proposed.index), APPLY_TIMEOUT)
-                            .await;
-                    }
-                    Ok(proposed.responses)
-                }
-                Err(PeerError::Busy) => Err(()),
-                Err(PeerError::Failed(failed)) => {
-                    slot.learn_leader(NodeId::known(failed.leader));
-                    Err(())
-                }
-                Err(_) => {
-                    slot.learn_leader(None);
-                    Err(())
-                }
+            let Ok(proposed) = leader_answer(&*self.slot, leader, call.await) else {
+                return proposer.finished(number, Err(()));
             };
-            proposer.finished(number, result);
+            if proposed.round_ms > 0 {
+                self.rounds.join(Duration::from_millis(proposed.round_ms));
+            }
+            if number.is_read_back
+                && let Some(replica) = self.slot.replica()
+            {
+                proposer.answered(number);
+                replica
+                    .wait_applied(LogIndex(proposed.index), APPLY_TIMEOUT)
+                    .await;
+            }
+            proposer.finished(number, Ok(proposed.responses));
         });
     }
 }
