@@ -1,5 +1,5 @@
-//! Bursts of QoS 2 messages from persistent sessions, which pass through their shard's outbox. All
-//! sessions are in the first shard, which two of five nodes lack.
+//! Bursts of QoS 2 messages from persistent sessions, which pass through their shard's outbox.
+//! These sessions are in the first shard, which two of five nodes lack.
 
 use std::time::Duration;
 

@@ -89,7 +89,7 @@ impl Gateway {
     }
 }
 
-/// What a back end has received.
+/// The messages and notices of gaps that one back end has received.
 #[derive(Default)]
 struct Queue {
     /// The messages in their order, without repetitions.

@@ -46,7 +46,8 @@ const REFUSAL_FACTOR: usize = 16;
 /// Maximum size of a proposal. An entry must fit into one message to the other replicas, or it
 /// would block its shard.
 const ENTRY_BYTES_MAX: usize = transport::MESSAGE_BYTES_MAX - (4 << 20);
-/// Maximum number of entries that are proposed but not applied. A shard keeps the answers of as many.
+/// Maximum number of entries that are proposed but not applied. It must not exceed the number of
+/// answers that a shard keeps for each node (`ANSWERED_MAX` in `cluster_state`).
 const IN_FLIGHT_MAX: usize = 4;
 /// Pause after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(30);
@@ -162,8 +163,9 @@ impl Queue {
         }
     }
 
-    /// Whether another entry may be made. It must not make the shard forget an answer that is still
-    /// needed: an entry may wait for a silent leader, while later ones succeed at the next.
+    /// Whether another entry may be made. For example, entry 1 waits for a silent leader, and 2 to
+    /// 4 succeed at the next leader. Entry 5 has to wait: it would make the shard forget the answer
+    /// to entry 1, which may still be sent again.
     fn has_room(&self) -> bool {
         let oldest_open = self.flights.iter().find(|flight| !flight.is_answered);
         let span = oldest_open.map_or(0, |flight| self.sequence + 1 - flight.entry.number.sequence);

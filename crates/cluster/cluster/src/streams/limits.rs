@@ -133,7 +133,8 @@ impl Sizes<'_> {
     /// drop their oldest messages there. That has to hold for each of a stream's partitions.
     pub(super) fn rotating(&self) -> Vec<u64> {
         let nearly = |limit: u64| limit.saturating_sub((limit / AT_LIMIT_DIVISOR).max(JOINED_BYTES_MAX));
-        // A large message is a block of its own.
+        // A trim that drops one large message frees more than `nearly` allows for. So each
+        // partition is counted with one more message of its average size.
         let with_next = |facts: &PartitionFacts| facts.bytes + facts.bytes_of(1);
         let mut full = self.above_own_limit(&self.led(), &with_next, nearly);
         full.retain(|stream| !self.refuses_when_full(stream.id, SizeLimit::Stream));
